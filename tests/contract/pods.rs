@@ -2,7 +2,7 @@
 
 use pooldeck_cluster::{
     api::{ApiError, ApiResult, NodeChange, PodQuery, RefusedBy, Write},
-    objects::{JobState, Pod, PodRef},
+    objects::{JobState, Pod, PodRef, Release, release::TEMPLATE_HASH_LABEL},
 };
 
 use crate::{
@@ -121,6 +121,74 @@ fn evicted_pod_is_replaced_on_a_node_that_is_not_cordoned() {
         assert!(!replacement.is_on(node));
         assert_eq!(replacement.workload, pod.workload);
         assert_eq!(evict(&cluster, &pod).await, Err(ApiError::NotFound));
+    });
+}
+
+/// Releases the pod of a Deployment from its ReplicaSet.
+async fn release(cluster: &Cluster, pod: &Pod) -> Release {
+    let deployment = cluster.api.deployment(&pod.workload).await.unwrap();
+    let release = Release {
+        template_hash: pod.label(TEMPLATE_HASH_LABEL).unwrap().to_owned(),
+        deployment: pod.workload.name.clone(),
+        deployment_uid: deployment.unwrap().uid,
+    };
+
+    let stale = Write::ReleasePod(predecessor(pod), release.clone());
+    assert_eq!(cluster.api.write(&stale).await, Err(ApiError::Conflict));
+    let write = Write::ReleasePod(pod.reference(), release.clone());
+    cluster.api.write(&write).await.unwrap();
+    release
+}
+
+#[test]
+fn released_pod_is_replaced_and_can_then_leave_despite_its_budget() {
+    Cluster::run("release", async |cluster| {
+        let app = App {
+            budgets: 1,
+            min_available: 1,
+            ..App::new(Kind::Deployment, 1)
+        };
+        let pod = cluster.deploy(app).await.remove(0);
+        assert_eq!(refused_by(evict(&cluster, &pod).await), RefusedBy::Budget);
+        let budget = cluster.api.budgets(Some(cluster.namespace)).await.unwrap();
+        assert!(budget[0].is_met_by_second_replica());
+
+        let release = release(&cluster, &pod).await;
+        cluster.wait_for_ready(2).await;
+        let released = cluster.reread(&pod).await.unwrap();
+        assert_eq!(released.release, Some(release));
+        assert_eq!(released.workload, pod.workload);
+
+        let is_evicted = async || evict(&cluster, &pod).await.is_ok();
+        cluster.wait_for("the eviction", is_evicted).await;
+        assert_ne!(cluster.wait_for_ready(1).await[0].uid, pod.uid);
+        assert_eq!(cluster.api.wanted_pods(&pod.workload).await, Ok(Some(1)));
+    });
+}
+
+#[test]
+fn replica_set_adopts_a_restored_pod_and_deletes_its_pending_replacement() {
+    Cluster::run("restore", async |cluster| {
+        let pod = cluster
+            .deploy(App::new(Kind::Deployment, 1))
+            .await
+            .remove(0);
+        for node in &cluster.workers {
+            cordon(&cluster, node).await;
+        }
+
+        let release = release(&cluster, &pod).await;
+        let is_replaced = async || cluster.pods().await.len() == 2;
+        cluster.wait_for("the replacement", is_replaced).await;
+
+        let write = Write::RestorePod(pod.reference(), release);
+        cluster.api.write(&write).await.unwrap();
+        let restored = cluster.wait_for_ready(1).await.remove(0);
+        assert_eq!((&restored.uid, &restored.release), (&pod.uid, &None));
+        assert_eq!(
+            (restored.workload, restored.labels),
+            (pod.workload, pod.labels)
+        );
     });
 }
 

@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use pooldeck_model::{cluster::scheduling::Workload, pool::gate::ObjectGate};
 
 use crate::objects::{
-    Budget, ConfigMap, Controller, Event, Job, Node, NodeTaint, Pod, PodRef, Volume,
+    Budget, ConfigMap, Controller, Deployment, Event, Job, Node, NodeTaint, Pod, PodRef, Release,
+    Service, Volume,
 };
 
 pub type ApiResult<T> = Result<T, ApiError>;
@@ -142,6 +143,10 @@ pub trait ClusterRead: Send + Sync {
     /// Lists the Deployments, `StatefulSet`s and `DaemonSet`s.
     async fn controllers(&self, namespace: Option<&str>) -> ApiResult<Vec<Controller>>;
 
+    async fn deployment(&self, workload: &Workload) -> ApiResult<Option<Deployment>>;
+
+    async fn services(&self, namespace: &str) -> ApiResult<Vec<Service>>;
+
     /// Returns how many pods a controller of any kind wants: zero if it does not exist, and `None` if
     /// it has neither `spec.replicas` nor `spec.instances`.
     async fn wanted_pods(&self, workload: &Workload) -> ApiResult<Option<u32>>;
@@ -209,6 +214,10 @@ pub enum Write {
     /// Deletes the object without waiting for the kubelet, so its containers may keep running.
     DeletePodNow(PodRef),
     RemoveFinalizers(PodRef),
+    /// Makes a pod's ReplicaSet release it. See [`release`](crate::objects::release).
+    ReleasePod(PodRef, Release),
+    /// Reverses [`Self::ReleasePod`], so that the ReplicaSet adopts the pod and deletes a surplus one.
+    RestorePod(PodRef, Release),
     /// Creates the `ConfigMap` if it has no `resource_version`, and otherwise replaces that version.
     SaveConfigMap(ConfigMap),
     DeleteConfigMap {

@@ -186,7 +186,7 @@ pub async fn creation_failure(
     workload: &Workload,
 ) -> ApiResult<Option<String>> {
     // A Deployment's events belong to its ReplicaSets.
-    if workload.kind == "Deployment" {
+    if workload.is_deployment() {
         let controllers = api.controllers(Some(&workload.namespace)).await?;
         let own = controllers
             .into_iter()

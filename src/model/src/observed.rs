@@ -28,6 +28,7 @@ use crate::{
         pods::{BudgetStatus, EvictablePods, Resources},
         replacement::ReplacementCheck,
         scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
+        service::ServiceEndpoints,
         unavailable_workload::Disruption,
     },
     health::FaultOnset,
@@ -576,6 +577,16 @@ pub struct ClusterStatus {
     /// The recent checks of whether evicted pods would be replaced, sorted by workload.
     #[serde(skip_serializing_if = "is_default")]
     pub replacements: Arc<Vec<ReplacementCheck>>,
+    /// The Services whose endpoints are on only a few nodes, sorted by name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub services: Arc<Vec<ServiceEndpoints>>,
+    /// Whether Services or admission webhooks could not be listed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub services_unknown: bool,
+    /// The former `pod-template-hash` of each pod (`namespace/name`) that a drain has released from its
+    /// ReplicaSet, and not yet evicted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub released_pods: BTreeMap<String, String>,
     /// The pods that a new node receives if it matches their constraints.
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.

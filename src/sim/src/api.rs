@@ -20,7 +20,7 @@ use pooldeck_model::{
         pods::Resources,
         pool_usage::{SAMPLE_INTERVAL, UsageSample},
         replacement::{ReplacementCheck, ReplacementFinding},
-        scheduling::{HOSTNAME_LABEL, Labels},
+        scheduling::{HOSTNAME_LABEL, Labels, PodTemplate},
     },
     pool::labels::MANAGED_ANNOTATION,
 };
@@ -138,7 +138,7 @@ fn snapshot(
     }
 
     let cluster = world.clusters.get(&id)?;
-    let mut status = status(cluster, world.now());
+    let mut status = status(cluster, pool.patching.replace_first, world.now());
     for pod in cluster.awaited_pods(&pool.patching.wait_for) {
         let node = pod
             .node
@@ -177,13 +177,15 @@ fn check_replacements(cluster: &SimCluster, checks: &mut CheckQueue, now: Timest
     }
 }
 
-/// Returns what a watch reports about the cluster, without usage and awaited pods.
-pub(crate) fn status(cluster: &SimCluster, now: Timestamp) -> ClusterStatus {
+/// Returns what a watch reports about the cluster, without usage and awaited pods. `replaces_first`
+/// is the pool's setting.
+pub(crate) fn status(cluster: &SimCluster, replaces_first: bool, now: Timestamp) -> ClusterStatus {
     // Round to the ten-second heartbeat, so that time alone does not change the snapshot.
     let heartbeat = Timestamp::from_second(now.as_second() / 10 * 10).ok();
     let mut status = ClusterStatus {
         last_seen: heartbeat,
-        nodes: nodes(cluster, now),
+        nodes: nodes(cluster, replaces_first, now),
+        released_pods: cluster.released_pods(),
         warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
@@ -196,13 +198,13 @@ pub(crate) fn status(cluster: &SimCluster, now: Timestamp) -> ClusterStatus {
         ..ClusterStatus::default()
     };
 
-    add_pods(&mut status, cluster);
+    add_pods(&mut status, cluster, now);
     status
 }
 
 /// Counts each pod on its node or as pending. Similar pods share a template, and are counted under
 /// its index.
-fn add_pods(status: &mut ClusterStatus, cluster: &SimCluster) {
+fn add_pods(status: &mut ClusterStatus, cluster: &SimCluster, now: Timestamp) {
     let mut distinct: Vec<&SimPod> = Vec::new();
     for pod in &cluster.pods {
         let known = distinct
@@ -234,7 +236,11 @@ fn add_pods(status: &mut ClusterStatus, cluster: &SimCluster) {
         }
     }
 
-    status.templates = Arc::new(distinct.iter().map(|pod| pod.template(cluster)).collect());
+    let templates = distinct.iter().map(|pod| PodTemplate {
+        replace_first_obstacle: cluster.replace_first_obstacle(pod, now),
+        ..pod.template(cluster)
+    });
+    status.templates = Arc::new(templates.collect());
 }
 
 fn requests(pod: &SimPod) -> Resources {
@@ -307,8 +313,12 @@ fn labels(cluster: &SimCluster, name: &str, node: &SimNode) -> Labels {
 }
 
 /// Returns the status of each Node, before [`add_pods`] has counted its pods.
-fn nodes(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, NodeStatus> {
-    let mut evictable = cluster.evictable(now);
+fn nodes(
+    cluster: &SimCluster,
+    replaces_first: bool,
+    now: Timestamp,
+) -> BTreeMap<String, NodeStatus> {
+    let mut evictable = cluster.evictable(replaces_first, now);
     let status = cluster.nodes.iter().map(|(name, node)| {
         let status = NodeStatus {
             ready: node.ready,

@@ -1,5 +1,6 @@
 //! Tests of the planner together with the Kubernetes and SSH clients.
 
+mod availability;
 #[expect(dead_code, reason = "the planner's own tests use the rest")]
 #[path = "../../../src/planner/tests/plan/fixtures.rs"]
 pub mod fixtures;

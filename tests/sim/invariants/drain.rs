@@ -66,6 +66,14 @@ impl InvariantChecker {
                     "the preview did not list its loss",
                 );
             }
+            if call.env(PACED) == "1" && removal.was_ready && is_replaced_first(run, &removal) {
+                let key = pod.controller().key();
+                require(
+                    Invariant::StaysUp,
+                    removal.siblings.ready > 0 || is_forced(run, &removal, "replacement", &key),
+                    "it was the last Ready pod, and the preview promised no outage",
+                );
+            }
             if call.env(PACED) == "1" && removal.was_ready {
                 let mut tracked = self.tracked.lock().unwrap();
                 let follows_replica = tracked
@@ -110,6 +118,16 @@ fn is_loss_confirmed(run: &Run, removal: &PodRemoval) -> bool {
     matches!(run.plan().request, Request::Destroy(_))
         || listed.any(|loss| loss.pod.workload_key() == key)
         || is_forced(run, removal, "data-loss", &removal.pod.name)
+}
+
+/// Returns whether the preview has said, without any reservation, that the pod's replacement starts first.
+fn is_replaced_first(run: &Run, removal: &PodRemoval) -> bool {
+    let mut workloads = run.plan().summary.pods.workloads().iter();
+    workloads.any(|impact| {
+        impact.workload == removal.pod.controller()
+            && impact.is_replaced_first
+            && impact.concerns().is_empty()
+    })
 }
 
 /// Returns whether two pods of one workload were evicted for the same batch of a run.

@@ -72,6 +72,8 @@ pub enum Invariant {
     EvictedByDrain,
     /// A drain leaves a workload's last Ready pod while the replacement of another is starting.
     Paced,
+    /// A drain takes no last Ready pod of a Deployment whose new pod was previewed to start first.
+    StaysUp,
     /// A claim is released only after the server is clean.
     CleanBeforeRelease,
     /// Once a newer captain works on a server, older ones start nothing there.

@@ -39,6 +39,7 @@ mod quarter;
 mod quotas;
 mod reboot;
 mod recovery;
+mod replace_first;
 mod replacements;
 mod restore;
 mod results;

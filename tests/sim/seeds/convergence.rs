@@ -84,6 +84,11 @@ fn check_pool(
     }
     mismatches.extend(unready_nodes(simulation, snapshot, pool).unwrap_or_default());
     mismatches.extend(missing_capacity(simulation, snapshot, pool));
+
+    let released = sim.cluster(pool.name.as_str(), |cluster| cluster.released_pods());
+    for pod in released.unwrap_or_default().keys() {
+        mismatches.push(format!("{pod} is still released"));
+    }
 }
 
 /// Describes a pool that is below its desired size, although all of its runs have succeeded.

@@ -35,14 +35,16 @@ pub fn deploy(simulation: &Simulation, mut prng: Prng) {
         let workload = format!("apps/w{number}");
         let kind = site.sim.cluster(MAIN_POOL, |cluster| {
             let (owner, kind) = choose_kind(&mut prng);
-            for node in [first, second] {
+            // A Deployment's only pod is replaced first.
+            let is_single = owner == PodController::Deployment && prng.chance(50);
+            for node in [first, second].into_iter().skip(is_single.into()) {
                 let pod = cluster.add_pod(&workload, owner, 10, Bytes(16 << 20));
                 pod.node = Some(node.to_string());
                 pod.ready_at = now;
                 configure_pod(pod, kind);
             }
             configure_workload(cluster, &workload, kind, now);
-            (owner, kind)
+            (owner, kind, is_single)
         });
         simulation.trace(|| format!("{workload} on {first} and {second}: {kind:?}"));
     }

@@ -11,8 +11,9 @@ use pooldeck_model::cluster::blocked_pod::{BlockCause, BlockedPod, PodLoss};
 use super::{
     Drain, Observation,
     candidate::Candidate,
-    order::Decision,
+    order::{Action, Decision},
     record::{Baseline, JobCounters},
+    replace_first::{Handling, Services},
     replicas::Workloads,
 };
 use crate::{
@@ -64,10 +65,25 @@ impl Drain<'_> {
         let mut blocked = Vec::new();
         let mut evicted = BTreeSet::new();
         let mut disrupted = BTreeSet::new();
+        let mut services = Services::new();
         for eviction in &decision.evictions {
             let workload = eviction.candidate.pod.replaced_by();
             if eviction.is_paced && disrupted.contains(&workload) {
                 continue;
+            }
+
+            let handling = match eviction.action {
+                Action::Evict => Handling::Evict,
+                Action::Release => self.release(eviction.candidate, &mut services).await?,
+                Action::EndRelease => self.end_release(eviction.candidate).await?,
+            };
+            match handling {
+                Handling::Evict => (),
+                Handling::Keep => continue,
+                Handling::Blocked(report) => {
+                    blocked.push(report);
+                    continue;
+                }
             }
 
             let outcome = self.evict(eviction.candidate).await?;

@@ -7,7 +7,8 @@
 //! 2. `replicas`: how many healthy pods each workload has, and how many it needs.
 //! 3. `order`: which pods are evicted now, and which workloads the drain waits for. **Start here.**
 //! 4. `record`: what the workloads had before, which is stored before their first eviction.
-//! 5. `eviction`: the requests, what holds a pod that stays, and what `force` does about it.
+//! 5. `replace_first`: how a Deployment's last Ready pod keeps serving while its replacement starts.
+//! 6. `eviction`: the requests, what holds a pod that stays, and what `force` does about it.
 //!
 //! An attempt ends after 20 seconds without progress, or after a minute. `waits` then decides whether
 //! waiting longer is pointless. Once the node is empty, `finish` waits for its volumes to detach and,
@@ -20,6 +21,7 @@ mod eviction;
 mod finish;
 mod order;
 pub(crate) mod record;
+mod replace_first;
 mod replicas;
 mod settings;
 mod waits;
@@ -32,7 +34,6 @@ use std::{
 use jiff::SignedDuration;
 use pooldeck_model::cluster::{blocked_pod::BlockedPod, scheduling::Workload};
 
-pub(crate) use self::finish::await_detach;
 use self::{
     candidate::Candidate,
     order::Wait,
@@ -40,6 +41,7 @@ use self::{
     replicas::Workloads,
     settings::Settings,
 };
+pub(crate) use self::{finish::await_detach, replace_first::restore_pods};
 use crate::{
     Check, StepError,
     api::{ApiResult, ClusterRead, PodQuery},
@@ -93,6 +95,16 @@ pub(crate) async fn check(
 }
 
 pub(crate) async fn apply(context: &Context<'_>) -> Result<(), StepError> {
+    let result = attempt(context).await;
+
+    // The next attempt may be days away, and no rollout would update a released pod until then.
+    if matches!(result, Err(StepError::Failed(_) | StepError::Transient(_))) {
+        restore_pods(context, context.variables.node()).await?;
+    }
+    result
+}
+
+async fn attempt(context: &Context<'_>) -> Result<(), StepError> {
     let api = context.api;
     let settings = Settings::new(context.variables);
     let mut drain = Drain {
@@ -200,7 +212,7 @@ impl Drain<'_> {
             waits: Vec::new(),
             observation: Observation::default(),
         };
-        if !round.blocked.is_empty() {
+        if !round.blocked.is_empty() || self.restore_protected(&candidates).await? {
             return Ok(round);
         }
 

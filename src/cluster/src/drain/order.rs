@@ -1,16 +1,19 @@
 //! The order of evictions. [`decide`] is a pure function of the pods on the node and their workloads.
 //!
-//! There are three rules:
+//! There are four rules:
 //!
 //! 1. **Stages.** The less of an eviction an uncordon can undo, the later it comes. Only the pods of
 //!    the earliest [`Stage`] that still has any are evicted. One that is blocked holds back all later
-//!    stages, but one that is terminating does not. Within a stage, pods leave in the same round.
+//!    stages, but one that is terminating does not. Within a stage, pods leave in the same round, except
+//!    that those whose eviction takes down an admission webhook follow the others.
 //! 2. **Recovery before loss.** Beyond the first stage, nothing is evicted while a workload that this
 //!    drain has evicted lacks its replacement.
 //! 3. **Pacing.** If the nodes of the batch have all healthy pods of a workload with several, those
 //!    leave one at a time, and the nodes take turns by name. That ends once a pod is healthy elsewhere.
+//! 4. **Replacement first.** A Deployment's last healthy pod is released from its ReplicaSet, and leaves
+//!    only once a pod is healthy elsewhere. See [`replace_first`](super::replace_first).
 //!
-//! The last two rules do not wait for a replacement that needs this node back, or the rest of this drain.
+//! Rules 2 and 3 do not wait for a replacement that needs this node back, or the rest of this drain.
 
 use std::collections::BTreeSet;
 
@@ -45,6 +48,12 @@ enum Stage {
     Lost,
 }
 
+/// A pod's [`Stage`], and whether its eviction takes down an admission webhook. The replacements of the
+/// other pods may need that webhook.
+type Turn = (Stage, bool);
+
+const FIRST_TURN: Turn = (Stage::Harmless, false);
+
 /// What a drain does in one round.
 #[derive(Debug, Default)]
 pub struct Decision<'a> {
@@ -58,6 +67,17 @@ pub struct Eviction<'a> {
     /// Only one pod of its workload may leave in this round. All are listed, because a budget may
     /// refuse one and allow another: an operator protects its primary until a replica has moved.
     pub is_paced: bool,
+    pub action: Action,
+}
+
+/// What is done with a pod whose turn it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Evict,
+    /// It is its Deployment's last healthy pod, so its replacement starts first if that is possible.
+    Release,
+    /// It is released, and its replacement is healthy.
+    EndRelease,
 }
 
 /// A workload that the drain waits for.
@@ -73,6 +93,8 @@ pub struct Wait {
 pub enum WaitReason {
     /// Another node of the batch evicts its replica first.
     Turn,
+    /// Its released pod keeps serving until the replacement is healthy.
+    Released,
     /// An evicted pod still holds its name, quota and volumes.
     Leaving,
     /// Other pods are down until the node returns, and this workload may need them.
@@ -100,7 +122,7 @@ pub fn decide<'a>(
         .filter(|(_, replicas)| replicas.is_short())
     {
         let may_wait = may_wait_for(replicas, settings);
-        if may_wait && stage > Some(Stage::Harmless) {
+        if may_wait && stage > Some(FIRST_TURN) {
             is_stage_held = true;
             awaited.insert(workload.clone());
         }
@@ -118,13 +140,24 @@ pub fn decide<'a>(
 
         let is_serving = candidate.pod.is_healthy(now) && !candidate.is_recreated;
         let is_paced = is_serving && needs_pacing(&workload, replicas, settings);
-        if is_paced && (replicas.is_short() || !has_turn(replicas, settings)) {
-            awaited.insert(workload);
+        let action = if !is_serving {
+            Some(Action::Evict)
+        } else if candidate.pod.release.is_some() {
+            action_for_released(replicas)
+        } else if is_paced {
+            (!replicas.is_short() && has_turn(replicas, settings)).then_some(Action::Evict)
         } else {
+            action_for_serving(&workload, replicas, settings)
+        };
+
+        if let Some(action) = action {
             evictions.push(Eviction {
                 candidate,
                 is_paced,
+                action,
             });
+        } else {
+            awaited.insert(workload);
         }
     }
 
@@ -144,17 +177,56 @@ pub fn decide<'a>(
     }
 }
 
+/// Returns what is done with a healthy pod that is released, or `None` if it must wait.
+const fn action_for_released(replicas: &Replicas) -> Option<Action> {
+    // The Deployment was scaled to zero, or the operator has given it up.
+    if replicas.needed == 0 {
+        return Some(Action::Evict);
+    }
+    if replicas.healthy_elsewhere == 0 {
+        return None;
+    }
+    Some(Action::EndRelease)
+}
+
+/// Returns what is done with a healthy pod that needs no pacing, or `None` if it must wait.
+fn action_for_serving(
+    workload: &Workload,
+    replicas: &Replicas,
+    settings: &Settings<'_>,
+) -> Option<Action> {
+    let is_last = replicas.healthy == 1 && replicas.healthy_elsewhere == 0;
+    if !is_last || replicas.needed == 0 || !settings.replaces_first(workload) {
+        return Some(Action::Evict);
+    }
+    if replicas.has_new_ready_pod {
+        return None;
+    }
+
+    // If one new pod cannot start before the node returns, another cannot either.
+    if !may_wait_for(replicas, settings) && !settings.is_promised(workload) {
+        return Some(Action::Evict);
+    }
+    Some(Action::Release)
+}
+
 /// Returns the earliest stage that has a pod which is not terminating yet, and its pods.
 fn earliest_stage<'a>(
     candidates: &'a [Candidate],
     settings: &Settings<'_>,
-) -> (Option<Stage>, Vec<&'a Candidate>) {
+) -> (Option<Turn>, Vec<&'a Candidate>) {
     let mut pending: Vec<_> = candidates
         .iter()
         .filter(|candidate| !candidate.is_terminating())
         .collect();
     let has_volume_server = pending.iter().any(|candidate| may_serve_volumes(candidate));
-    let stage_of = |candidate: &Candidate| stage(candidate, has_volume_server, settings);
+    let stage_of = |candidate: &Candidate| {
+        let serves_webhook = settings.serves_webhook(&candidate.pod.workload);
+        (
+            stage(candidate, has_volume_server, settings),
+            serves_webhook,
+        )
+    };
 
     let earliest = pending.iter().map(|candidate| stage_of(candidate)).min();
     pending.retain(|candidate| Some(stage_of(candidate)) == earliest);
@@ -201,7 +273,7 @@ fn may_serve_volumes(candidate: &Candidate) -> bool {
 
 /// Returns whether waiting for a workload's replacement can help.
 const fn may_wait_for(replicas: &Replicas, settings: &Settings<'_>) -> bool {
-    if replicas.is_released {
+    if replicas.is_abandoned {
         return false;
     }
 
@@ -237,7 +309,9 @@ fn has_stranded_pods(workloads: &Workloads, settings: &Settings<'_>) -> bool {
 }
 
 const fn wait_reason(replicas: &Replicas, has_stranded_pods: bool) -> WaitReason {
-    if !replicas.is_short() {
+    if replicas.has_released_pod && replicas.healthy_elsewhere == 0 {
+        WaitReason::Released
+    } else if !replicas.is_short() {
         WaitReason::Turn
     } else if replicas.is_leaving {
         WaitReason::Leaving

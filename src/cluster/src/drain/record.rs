@@ -35,8 +35,8 @@ pub struct Record {
     pub wanted: BTreeMap<Workload, u32>,
     /// The waits in which the last attempt ended, by subject and class, and when each began.
     pub waits: BTreeMap<(String, String), Timestamp>,
-    /// See [`Replicas::is_released`](super::replicas::Replicas::is_released).
-    pub released: BTreeSet<Workload>,
+    /// See [`Replicas::is_abandoned`](super::replicas::Replicas::is_abandoned). Its lines start with `released`.
+    pub abandoned: BTreeSet<Workload>,
     /// See [`Replicas::is_unordered`](super::replicas::Replicas::is_unordered).
     pub unordered: BTreeSet<Workload>,
     /// A pod with local data was evicted.
@@ -186,7 +186,7 @@ impl Record {
                     .insert((subject.to_owned(), class.to_owned()), since);
             }
             ["interrupted", key] => self.interrupted.extend(workload(key)),
-            ["released", key] => self.released.extend(workload(key)),
+            ["released", key] => self.abandoned.extend(workload(key)),
             ["unordered", key] => self.unordered.extend(workload(key)),
             ["data"] => self.has_evicted_data = true,
             ["done"] => self.is_done = true,
@@ -226,7 +226,7 @@ impl Record {
 
         for (fact, workloads) in [
             ("interrupted", &self.interrupted),
-            ("released", &self.released),
+            ("released", &self.abandoned),
             ("unordered", &self.unordered),
         ] {
             lines.extend(workloads.iter().map(|workload| about(fact, workload, &[])));
@@ -310,6 +310,12 @@ pub async fn delete_all(context: &Context<'_>, run: &str) -> bool {
         is_complete &= context.discard(map).await;
     }
     is_complete
+}
+
+/// Returns the records of all runs, each with its node.
+pub async fn list_all(api: &dyn ClusterRead) -> ApiResult<Vec<(String, ConfigMap)>> {
+    let maps = api.config_maps(Some(RUN_LABEL)).await?.into_iter();
+    Ok(maps.map(|map| (map.get("node").to_owned(), map)).collect())
 }
 
 async fn config_maps(api: &dyn ClusterRead, run: &str) -> ApiResult<Vec<ConfigMap>> {

@@ -23,7 +23,7 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(1);
     reason = "independent properties of a workload"
 )]
 pub struct Replicas {
-    /// Its healthy pods, in the batch and elsewhere.
+    /// Its healthy pods, in the batch and elsewhere. A released pod does not count.
     pub healthy: u32,
     /// Those of them on nodes outside the batch.
     pub healthy_elsewhere: u32,
@@ -40,10 +40,14 @@ pub struct Replicas {
     pub is_evicted: bool,
     /// An evicted pod is still terminating in the batch.
     pub is_leaving: bool,
+    /// A healthy pod in the batch is released, and serves until another is healthy elsewhere.
+    pub has_released_pod: bool,
+    /// A pod outside the batch is Ready, and counts as healthy in a few seconds.
+    pub has_new_ready_pod: bool,
     /// The scheduler finds no node for one of its pods.
     pub has_unschedulable_pod: bool,
     /// Its replacement may depend on the rest of the drain, which therefore no longer waits for it.
-    pub is_released: bool,
+    pub is_abandoned: bool,
     /// It no longer waits for its turn after another node of the batch.
     pub is_unordered: bool,
 }
@@ -93,8 +97,8 @@ impl Workloads {
             replicas.before = recorded
                 .map(|baseline| baseline.healthy)
                 .max()
-                .unwrap_or(replicas.healthy);
-            replicas.is_released = record.released.contains(workload);
+                .unwrap_or(replicas.healthy.max(replicas.has_released_pod.into()));
+            replicas.is_abandoned = record.abandoned.contains(workload);
             replicas.is_unordered = record.unordered.contains(workload);
 
             if workload.is_job() {
@@ -138,8 +142,19 @@ fn add_pod(replicas: &mut Replicas, pod: &Pod, settings: &Settings<'_>, now: Tim
     let Some(node) = &pod.node else {
         return;
     };
-    if !settings.batch.contains(node.as_str()) {
-        if pod.is_healthy(now) && !has_just_become_ready(pod, now) {
+    let is_in_batch = settings.batch.contains(node.as_str());
+    if pod.release.is_some() {
+        replicas.has_released_pod |= is_in_batch && pod.is_healthy(now);
+        return;
+    }
+
+    if !is_in_batch {
+        if !pod.is_healthy(now) {
+            return;
+        }
+        if has_just_become_ready(pod, now) {
+            replicas.has_new_ready_pod = true;
+        } else {
             replicas.healthy += 1;
             replicas.healthy_elsewhere += 1;
         }

@@ -26,6 +26,14 @@ pub struct Settings<'a> {
     consents: BTreeSet<&'a str>,
     /// How many pods of each workload the preview expects to have no replacement.
     predicted_losses: BTreeMap<Workload, u32>,
+    /// The pool lets the replacement of a Deployment's last Ready pod start first.
+    replaces_first: bool,
+    /// The keys of the Deployments for which the preview has promised that.
+    promised: BTreeSet<&'a str>,
+    /// The keys of those for which it has predicted that it cannot work.
+    interrupted: BTreeSet<&'a str>,
+    /// The keys of the workloads whose eviction takes down an admission webhook.
+    webhook_backends: BTreeSet<&'a str>,
     variables: Variables<'a>,
 }
 
@@ -42,6 +50,10 @@ impl<'a> Settings<'a> {
             deadline: variables.seconds("DEADLINE"),
             consents: variables.words("MAY_LOSE"),
             predicted_losses: variables.pod_counts(&["PREDICTED_LOSSES", "PREDICTED_WAITS"]),
+            replaces_first: variables.flag("REPLACE_FIRST"),
+            promised: variables.words("REPLACED_FIRST"),
+            interrupted: variables.words("INTERRUPTED"),
+            webhook_backends: variables.words("WEBHOOK_BACKENDS"),
             variables,
         }
     }
@@ -58,6 +70,22 @@ impl<'a> Settings<'a> {
 
     pub fn predicted_losses(&self, workload: &Workload) -> u32 {
         self.predicted_losses.get(workload).copied().unwrap_or(0)
+    }
+
+    /// Returns whether the drain tries to start the replacement of the workload's last Ready pod first.
+    pub fn replaces_first(&self, workload: &Workload) -> bool {
+        self.replaces_first
+            && workload.is_deployment()
+            && !self.interrupted.contains(workload.key().as_str())
+    }
+
+    /// Returns whether the preview has said that the workload's new pod starts first.
+    pub fn is_promised(&self, workload: &Workload) -> bool {
+        self.promised.contains(workload.key().as_str())
+    }
+
+    pub fn serves_webhook(&self, workload: &Workload) -> bool {
+        self.webhook_backends.contains(workload.key().as_str())
     }
 
     /// Returns whether the operator has answered this report with `force`.

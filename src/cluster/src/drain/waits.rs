@@ -3,10 +3,13 @@
 //! A wait counts from the end of the first attempt that ended in it. It starts again when its class
 //! changes, or when the operator resumes a drain that has stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::cluster::blocked_pod::{BlockCause, BlockedPod};
+use pooldeck_model::cluster::{
+    blocked_pod::{BlockCause, BlockedPod},
+    scheduling::Workload,
+};
 
 use super::{
     Drain, Observation, Round,
@@ -16,6 +19,7 @@ use crate::{
     StepError,
     api::Write,
     cause::{Cause, CauseKind},
+    objects::Pod,
 };
 
 /// How many waits are judged. Finding a cause takes several requests.
@@ -61,7 +65,12 @@ impl Drain<'_> {
 
             let report = missing_replacement(wait, &cause);
             if verdict == Verdict::Failed && failure.is_none() {
-                let message = format!("{} did not recover from the drain", wait.workload.key());
+                let key = wait.workload.key();
+                let message = if wait.reason == WaitReason::Released {
+                    format!("the new pod of {key} did not become Ready")
+                } else {
+                    format!("{key} did not recover from the drain")
+                };
                 failure = Some(
                     StepError::failed(message, "repair the workload")
                         .with_cause([report.cause.to_string()]),
@@ -123,11 +132,16 @@ impl Drain<'_> {
             self.context
                 .write_optional(&Write::WakeController(workload.clone()))
                 .await;
+            if has_extra_pod_nearby(workload, &observation.pods) {
+                return expected;
+            }
         }
 
-        if has_pods && self.may_need_the_drain(wait, &cause) {
+        // A released pod is never given up without the operator, because that takes its workload down.
+        let is_released = wait.reason == WaitReason::Released;
+        if has_pods && !is_released && self.may_need_the_drain(wait, &cause) {
             if self.note_wait(&subject, "dependent", earlier) >= DEPENDENCY_LIMIT {
-                self.stored.record.released.insert(workload.clone());
+                self.stored.record.abandoned.insert(workload.clone());
             }
             return expected;
         }
@@ -191,6 +205,22 @@ impl Drain<'_> {
     }
 }
 
+/// Returns whether another Deployment in the workload's namespace has both a released pod and its
+/// replacement. Such a pair can fill a quota, but only for a while.
+fn has_extra_pod_nearby(workload: &Workload, pods: &[Pod]) -> bool {
+    let others = || {
+        pods.iter()
+            .filter(|pod| pod.namespace == workload.namespace && pod.workload != *workload)
+    };
+    let with_released_pod: BTreeSet<_> = others()
+        .filter(|pod| pod.release.is_some())
+        .map(|pod| &pod.workload)
+        .collect();
+    others().any(|pod| {
+        pod.release.is_none() && pod.is_active() && with_released_pod.contains(&pod.workload)
+    })
+}
+
 /// Returns how long a cause must last to stop the drain. A pod that is only starting never does.
 const fn failure_timeout(cause: CauseKind) -> Option<SignedDuration> {
     let seconds = match cause {
@@ -207,15 +237,25 @@ const fn failure_timeout(cause: CauseKind) -> Option<SignedDuration> {
 }
 
 fn missing_replacement(wait: &Wait, cause: &Cause) -> BlockedPod {
-    let mut message = format!("{} of {} pods are Ready", wait.available, wait.needed);
-    if !cause.reason.is_empty() {
-        message = format!("{message}; {}", cause.reason);
-    }
+    let with_reason = |state: &str| match cause.reason.as_str() {
+        "" => state.to_owned(),
+        reason => format!("{state}; {reason}"),
+    };
+    let cause = if wait.reason == WaitReason::Released {
+        BlockCause::LastReadyPod {
+            message: with_reason("its new pod is not Ready"),
+        }
+    } else {
+        let state = format!("{} of {} pods are Ready", wait.available, wait.needed);
+        BlockCause::Replacement {
+            message: with_reason(&state),
+        }
+    };
 
     let workload = &wait.workload;
     BlockedPod {
         pod: workload.to_string(),
         owner: format!("{} {}", workload.kind, workload.name),
-        cause: BlockCause::Replacement { message },
+        cause,
     }
 }

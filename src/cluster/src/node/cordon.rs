@@ -1,5 +1,7 @@
 //! Cordons and uncordons a node. A run removes only its own cordon, never that of an operator.
 //!
+//! The undo of a cordon also gives the pods that the node's drain has released back to their ReplicaSets.
+//!
 //! | Variable | Meaning |
 //! |---|---|
 //! | `EXCLUSIVE` | The cordon fails on another's cordon, because the run could not remove that later. |
@@ -12,7 +14,7 @@ use crate::{
     Check, StepError,
     api::{ClusterRead, NodeChange},
     context::Context,
-    drain::record,
+    drain::{record, restore_pods},
     objects::Node,
     variables::Variables,
 };
@@ -78,6 +80,7 @@ pub async fn apply(context: &Context<'_>) -> Result<(), StepError> {
 
 pub async fn undo(context: &Context<'_>) -> Result<(), StepError> {
     let variables = context.variables;
+    restore_pods(context, variables.node()).await?;
     let node = context.api.node(variables.node()).await?;
 
     // Other runs ignore these records, so a failure must not keep the node cordoned.

@@ -6,6 +6,7 @@
 //! | `ADDED` | Those that must be Ready, and have the kubelet `VERSION` |
 //! | `NODES_LOST` | Nodes to ignore. A force-removed server may register again before it is cleaned. |
 //! | `AWAITS_CNI` | Nothing has to be Ready. |
+//! | `RESTORED` | The cluster comes from a backup, whose unfinished drains are undone first. |
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use crate::{
     Check, StepError,
     api::{ApiResult, ClusterRead},
     context::Context,
+    drain::{record, restore_pods},
     variables::Variables,
 };
 
@@ -24,6 +26,9 @@ pub async fn check(api: &dyn ClusterRead, variables: Variables<'_>) -> Result<Ch
     let mut problems = node_problems(api, variables).await?;
     if lacks_dns(api, variables).await? {
         problems.push(NO_DNS.to_owned());
+    }
+    if variables.flag("RESTORED") && !record::list_all(api).await?.is_empty() {
+        problems.push("the backup has drains that are not undone yet".to_owned());
     }
 
     if problems.is_empty() {
@@ -36,9 +41,11 @@ pub async fn check(api: &dyn ClusterRead, variables: Variables<'_>) -> Result<Ch
     Ok(Check::Unsatisfied(problems.join("\n")))
 }
 
-/// Only waits.
 pub async fn apply(context: &Context<'_>) -> Result<(), StepError> {
     let Context { api, variables, .. } = *context;
+    if variables.flag("RESTORED") {
+        undo_drains(context).await?;
+    }
     context.log("waiting for the nodes and CoreDNS");
 
     let mut wait = Wait::new(context, STALL_LIMIT);
@@ -62,6 +69,18 @@ pub async fn apply(context: &Context<'_>) -> Result<(), StepError> {
 
     // If something changes before the check that follows, the step is repeated instead of failing.
     Err(StepError::Waiting("verifying the result".to_owned()))
+}
+
+/// Restores the pods that were released when the backup was taken, and deletes the records of the drains.
+async fn undo_drains(context: &Context<'_>) -> Result<(), StepError> {
+    for (node, record) in record::list_all(context.api).await? {
+        restore_pods(context, &node).await?;
+        if !context.discard(&record).await {
+            let message = format!("waiting to delete the ConfigMap {}", record.name);
+            return Err(StepError::Waiting(message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns one line for each difference between the cluster's nodes and the pool's members.

@@ -1,14 +1,15 @@
 //! A PodDisruptionBudget, and the pods that it covers.
 
 use k8s_openapi::{
-    api::policy::v1::PodDisruptionBudget, apimachinery::pkg::apis::meta::v1::LabelSelector,
+    api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec},
+    apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString},
 };
 use pooldeck_model::cluster::{
     pods::BudgetStatus,
     scheduling::{Requirement, Selector, Workload},
 };
 
-use super::{Owner, count};
+use super::{Owner, count, percent};
 use crate::text::one_word;
 
 /// The fields of a PodDisruptionBudget that affect evictions and gates.
@@ -22,6 +23,8 @@ pub struct Budget {
     pub allows_disruption: bool,
     /// `unhealthyPodEvictionPolicy: AlwaysAllow`.
     pub always_evicts_unhealthy: bool,
+    /// Its spec allows no disruption even of two healthy pods, as `maxUnavailable: 0` does.
+    pub protects_both_of_two: bool,
     pub counts: BudgetStatus,
     /// Its first owner, which need not be a controller.
     pub owner: Option<Owner>,
@@ -41,6 +44,7 @@ impl Budget {
             selector: spec.and_then(|spec| spec.selector.as_ref()).map(selector),
             allows_disruption: status.is_some_and(|status| status.disruptions_allowed > 0),
             always_evicts_unhealthy: policy == Some("AlwaysAllow"),
+            protects_both_of_two: spec.is_some_and(protects_both_of_two),
             counts: BudgetStatus {
                 ready: count(status.map(|status| status.current_healthy)),
                 required: count(status.map(|status| status.desired_healthy)),
@@ -74,6 +78,23 @@ impl Budget {
             ready, required, ..
         } = self.counts;
         self.always_evicts_unhealthy || (ready >= required && required > 0)
+    }
+
+    /// Returns whether it needs only one healthy pod, so that a second allows the eviction of the first.
+    pub const fn is_met_by_second_replica(&self) -> bool {
+        self.counts.required <= 1 && !self.protects_both_of_two
+    }
+}
+
+/// Returns the value of [`Budget::protects_both_of_two`]. Kubernetes rounds both percentages up.
+fn protects_both_of_two(spec: &PodDisruptionBudgetSpec) -> bool {
+    match (&spec.max_unavailable, &spec.min_available) {
+        (Some(IntOrString::Int(pods)), _) => *pods == 0,
+        (Some(share), _) => percent(share).is_none_or(|percent| percent == 0),
+        (None, Some(IntOrString::Int(pods))) => *pods > 1,
+        (None, Some(share)) => percent(share).is_none_or(|percent| percent > 50),
+        // Such a budget expects no pods, and therefore allows no disruption.
+        (None, None) => true,
     }
 }
 

@@ -6,6 +6,7 @@
 //! | Is a pod healthy? | [`Readiness::is_healthy`] |
 //! | Does a pod have local data? | [`local_data`], [`Volume::is_local_to`] |
 //! | Which budgets cover a pod? | [`Budget::selects`] |
+//! | Can a pod's replacement start first? | [`release::ReleaseFacts::obstacle`] |
 //!
 //! A node or a namespace's user writes most of these objects, so every name and text in a summary is
 //! bounded, and can be printed.
@@ -13,6 +14,7 @@
 mod budget;
 mod config_map;
 mod controller;
+mod deployment;
 mod event;
 mod job;
 pub mod local_data;
@@ -20,23 +22,28 @@ mod node;
 mod owner;
 mod pod;
 mod readiness;
+pub mod release;
+mod service;
 mod volume;
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString};
 use pooldeck_model::cluster::scheduling::Labels;
 
 pub use self::{
     budget::{Budget, selector},
     config_map::ConfigMap,
     controller::Controller,
+    deployment::Deployment,
     event::Event,
     job::{Job, JobState},
     node::{Node, NodeCondition, NodeTaint},
     owner::{Owner, Owners, is_static},
     pod::{ContainerProblem, Deletion, Phase, Pod, PodRef, was_created_with_node_name},
     readiness::Readiness,
+    release::Release,
+    service::Service,
     volume::Volume,
 };
 
@@ -53,6 +60,14 @@ pub fn is_truncated(metadata: &ObjectMeta) -> bool {
 /// Converts a count of the API, in which a missing one is zero.
 fn count(value: Option<i32>) -> u32 {
     u32::try_from(value.unwrap_or(0)).unwrap_or(0)
+}
+
+/// Returns the number in a value such as `25%`, or `None` for an integer.
+fn percent(value: &IntOrString) -> Option<u32> {
+    match value {
+        IntOrString::Int(_) => None,
+        IntOrString::String(text) => text.strip_suffix('%')?.parse().ok(),
+    }
 }
 
 /// Returns the first entries of a map of labels or annotations that fit into `max_bytes`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use pooldeck_model::cluster::scheduling::Workload;
 
+use super::Release;
 use crate::text::MAX_NAME_BYTES;
 
 /// The longest kind of a custom resource.
@@ -138,6 +139,10 @@ impl Owners {
         let name = pod.name.as_deref().unwrap_or_default();
         if is_static(pod) {
             return Workload::named(namespace, "Node", name);
+        }
+
+        if let Some(release) = Release::of(pod) {
+            return Workload::named(namespace, "Deployment", &release.deployment);
         }
 
         let Some(controller) = Owner::of(pod) else {

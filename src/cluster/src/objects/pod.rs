@@ -10,7 +10,7 @@ use pooldeck_model::cluster::{
     scheduling::{Labels, Taint, Workload},
 };
 
-use super::{Owner, Owners, Readiness, Volume, bounded_map, local_data};
+use super::{Owner, Owners, Readiness, Release, Volume, bounded_map, local_data};
 use crate::text::{MAX_NAME_BYTES, one_line};
 
 /// Size limit for a pod's labels. The API server enforces budgets, so an omitted label can change the
@@ -42,11 +42,15 @@ pub struct Pod {
     pub job: Option<String>,
     /// Its restart policy is `Never` or `OnFailure`.
     pub runs_to_completion: bool,
+    /// Set while a drain has released it from its ReplicaSet.
+    pub release: Option<Release>,
 
     /// See [`local_data::exists`].
     pub has_local_data: bool,
     /// Its PersistentVolumeClaims, as `NAMESPACE/NAME`.
     pub claims: Vec<String>,
+    /// Those of `claims` that are deleted with the pod.
+    pub ephemeral_claims: Vec<String>,
     /// It has another scheduler, tolerates a cordon, or was created with a `nodeName`.
     pub ignores_cordon: bool,
     /// It must run near other pods.
@@ -140,9 +144,11 @@ impl Pod {
                 spec.restart_policy.as_deref(),
                 Some("Never" | "OnFailure")
             ),
+            release: Release::of(metadata),
 
             has_local_data: local_data::exists(pod),
             claims: claims.collect(),
+            ephemeral_claims: local_data::ephemeral_claims(pod).collect(),
             ignores_cordon: ignores_cordon(metadata, spec),
             has_pod_affinity: has_pod_affinity(spec),
             uses_host_network: spec.host_network == Some(true),
@@ -202,6 +208,18 @@ impl Pod {
             let claim = volume.claim.as_ref();
             claim.is_some_and(|claim| self.claims.contains(claim)) && volume.is_local_to(node)
         })
+    }
+
+    /// Returns whether its replacement needs a claim that is not known to be among the shared `volumes`.
+    pub fn has_exclusive_volume(&self, volumes: &[Volume]) -> bool {
+        let is_shared = |claim: &String| {
+            let mut bound = volumes
+                .iter()
+                .filter(|volume| volume.claim.as_ref() == Some(claim));
+            bound.any(|volume| volume.is_shared)
+        };
+        let mut claims = self.claims.iter();
+        claims.any(|claim| !self.ephemeral_claims.contains(claim) && !is_shared(claim))
     }
 
     /// Returns the worst that evicting the pod loses. See [`Self::mounts_local_volume`].

@@ -19,6 +19,8 @@ pub struct Volume {
     pub is_pinned: bool,
     /// Values of the single-valued `In` expressions in its node affinity.
     pub affinity_values: Vec<String>,
+    /// Its access modes let pods on several nodes use it at the same time.
+    pub is_shared: bool,
 }
 
 impl Volume {
@@ -30,12 +32,14 @@ impl Volume {
         let affinity = spec.node_affinity.as_ref();
         let required = affinity.and_then(|affinity| affinity.required.as_ref());
         let places = required.map(single_values).unwrap_or_default();
+        let mut modes = spec.access_modes.iter().flatten();
 
         Self {
             claim: bound_claim(volume),
             on_host: spec.host_path.is_some() || spec.local.is_some(),
             is_pinned: places.iter().any(|&(key, _)| key == HOSTNAME_LABEL),
             affinity_values: places.iter().map(|&(_, value)| value.to_owned()).collect(),
+            is_shared: modes.any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany"),
         }
     }
 

@@ -10,6 +10,7 @@ mod hostile;
 mod hostile_objects;
 mod node;
 mod previous_release;
+mod replace_first;
 mod replacements;
 mod smoke_test;
 mod startup;

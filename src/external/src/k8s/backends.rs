@@ -7,16 +7,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, stream, stream::BoxStream};
-use k8s_openapi::{
-    api::{
-        admissionregistration::v1::{
-            MutatingWebhookConfiguration, RuleWithOperations, ValidatingWebhookConfiguration,
-            WebhookClientConfig,
-        },
-        core::v1::{Namespace, Pod, Service},
-        discovery::v1::EndpointSlice,
-    },
-    apimachinery::pkg::apis::meta::v1::LabelSelector,
+use k8s_openapi::api::{
+    core::v1::{Namespace, Pod, Service},
+    discovery::v1::EndpointSlice,
 };
 use kube::{
     Api, Client, ResourceExt,
@@ -24,13 +17,18 @@ use kube::{
     core::{Request, Selector},
 };
 use pooldeck_model::{
-    ClusterStatus, RemoteName,
+    ClusterStatus,
     cluster::cluster_health::{BrokenWebhook, ElectedComponent, UnavailableApi},
 };
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{addons::list, api_services, leaders::Leaders};
+use super::{
+    addons::list,
+    api_services,
+    leaders::Leaders,
+    webhooks::{self, Webhook},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,18 +41,6 @@ const MAX_TEXT_CHARS: usize = 320;
 
 /// Each dry run adds a line to the audit log.
 const MAX_DRY_RUNS: usize = 3;
-
-/// A webhook that rejects the requests that it matches whenever it does not answer.
-#[derive(Debug, Default, PartialEq)]
-struct Webhook {
-    configuration: String,
-    name: String,
-    /// `namespace/name`, or `None` if it has a URL.
-    service: Option<String>,
-    matches_pods: bool,
-    namespace_selector: LabelSelector,
-    object_selector: LabelSelector,
-}
 
 impl Webhook {
     fn broken(&self, problem: &str) -> BrokenWebhook {
@@ -172,72 +158,12 @@ async fn check_endpoints(client: &Client) -> Option<Backends> {
 
 /// Lists the webhooks that fail closed.
 async fn list_webhooks(client: &Client) -> Option<Vec<Webhook>> {
-    let mut webhooks = Vec::new();
+    let mutating = list(client, ListParams::default()).await?;
+    let validating = list(client, ListParams::default()).await?;
 
-    // The two kinds of webhook have the same fields, but no common type.
-    macro_rules! add_webhooks {
-        ($kind:ty, $resource:literal) => {
-            for object in list::<$kind>(client, ListParams::default()).await? {
-                let configuration =
-                    format!("{} {}", $resource, RemoteName::sanitize(&object.name_any()));
-                for webhook in object.webhooks.unwrap_or_default() {
-                    let policy = webhook.failure_policy.as_deref();
-                    let rules = webhook.rules.as_deref().unwrap_or_default();
-                    let Some(scope) = fails_closed(policy, &webhook.client_config, rules) else {
-                        continue;
-                    };
-
-                    webhooks.push(Webhook {
-                        configuration: configuration.clone(),
-                        name: webhook.name,
-                        namespace_selector: webhook.namespace_selector.unwrap_or_default(),
-                        object_selector: webhook.object_selector.unwrap_or_default(),
-                        ..scope
-                    });
-                }
-            }
-        };
-    }
-
-    add_webhooks!(MutatingWebhookConfiguration, "mutatingwebhookconfiguration");
-    add_webhooks!(
-        ValidatingWebhookConfiguration,
-        "validatingwebhookconfiguration"
-    );
-    Some(webhooks)
-}
-
-/// Returns the Service and the scope of a webhook, if it fails closed.
-fn fails_closed(
-    failure_policy: Option<&str>,
-    client: &WebhookClientConfig,
-    rules: &[RuleWithOperations],
-) -> Option<Webhook> {
-    // The default policy is `Fail`. A webhook without rules matches no request.
-    if failure_policy == Some("Ignore") || rules.is_empty() {
-        return None;
-    }
-
-    let service = client.service.as_ref();
-    Some(Webhook {
-        service: service.map(|service| format!("{}/{}", service.namespace, service.name)),
-        matches_pods: rules.iter().any(matches_pod_creation),
-        ..Webhook::default()
-    })
-}
-
-fn matches_pod_creation(rule: &RuleWithOperations) -> bool {
-    covers(rule.api_groups.as_deref(), "")
-        && covers(rule.resources.as_deref(), "pods")
-        && covers(rule.operations.as_deref(), "CREATE")
-}
-
-/// Returns whether a list in a webhook's rule contains `wanted` or a wildcard.
-fn covers(values: Option<&[String]>, wanted: &str) -> bool {
-    values
-        .unwrap_or_default()
-        .iter()
-        .any(|value| [wanted, "*", "*/*"].contains(&value.as_str()))
+    let mut all: Vec<_> = mutating.iter().flat_map(webhooks::of_mutating).collect();
+    all.extend(validating.iter().flat_map(webhooks::of_validating));
+    Some(all)
 }
 
 /// Returns a webhook that makes the creation of a pod fail. Webhooks with the same selectors share a
@@ -358,37 +284,4 @@ async fn has_backend(client: &Client, service: &str) -> Option<bool> {
             .and_then(|service| service.spec?.external_name)
             .is_some(),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{from_value, json};
-
-    use super::*;
-
-    #[test]
-    fn only_webhooks_that_fail_closed_are_candidates() {
-        let service = json!({"service": {"namespace": "policy", "name": "engine"}});
-        let url = json!({"url": "https://policy.example.org"});
-        for (policy, client, resource, expected) in [
-            (None, &service, "pods", Some(true)),
-            (Some("Fail"), &service, "*", Some(true)),
-            (Some("Fail"), &service, "services", Some(false)),
-            (Some("Ignore"), &service, "pods", None),
-            (Some("Fail"), &url, "pods", Some(true)),
-        ] {
-            let rule =
-                json!({"apiGroups": [""], "operations": ["CREATE"], "resources": [resource]});
-            let (client, rule) = (
-                from_value(client.clone()).unwrap(),
-                from_value(rule).unwrap(),
-            );
-            let found = fails_closed(policy, &client, &[rule]);
-            assert_eq!(
-                found.map(|webhook| webhook.matches_pods),
-                expected,
-                "{policy:?} {resource}"
-            );
-        }
-    }
 }

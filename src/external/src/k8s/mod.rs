@@ -27,8 +27,10 @@ mod oversized;
 mod owners;
 mod pdb;
 mod pods;
+mod replace_first;
 pub mod replacements;
 mod requests;
+mod services;
 mod serving_requests;
 pub mod session;
 pub mod snapshot;
@@ -42,6 +44,7 @@ mod volumes;
 mod warnings;
 pub mod watch;
 mod watch_cache;
+mod webhooks;
 
 use std::fmt;
 

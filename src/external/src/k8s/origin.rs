@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, io};
 
 use k8s_openapi::api::{
-    apps::v1::{DaemonSet, ReplicaSet},
+    admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration},
+    apps::v1::{DaemonSet, Deployment, ReplicaSet},
     batch::v1::Job,
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service},
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
@@ -84,10 +85,15 @@ impl Watched for PodDisruptionBudget {
 }
 
 impl Watched for DaemonSet {}
+impl Watched for Deployment {}
+impl Watched for MutatingWebhookConfiguration {}
 impl Watched for PartialObjectMeta<Job> {}
+impl Watched for PartialObjectMeta<Namespace> {}
 impl Watched for PartialObjectMeta<ReplicaSet> {}
 impl Watched for PersistentVolumeClaim {}
+impl Watched for Service {}
 impl Watched for StorageClass {}
+impl Watched for ValidatingWebhookConfiguration {}
 
 /// Returns the bytes of `status` as JSON that describe the pods and `DaemonSet`s of each origin.
 ///
@@ -105,6 +111,11 @@ pub(super) fn status_bytes<'a>(
         let origin = pod.flatten().cloned();
         let origin = origin.unwrap_or_else(|| namespace(&workload.namespace));
         *bytes.entry(origin).or_default() += json_bytes(template);
+    }
+
+    for service in status.services.iter() {
+        let (own, _) = service.name.split_once('/').unwrap_or_default();
+        *bytes.entry(namespace(own)).or_default() += json_bytes(service);
     }
 
     let evictable = status

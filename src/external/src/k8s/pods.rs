@@ -7,7 +7,7 @@ use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{Pod, PodSpec, PodStatus},
 };
-use pooldeck_cluster::objects::{Budget, Deletion, Owner, Owners, Readiness, local_data};
+use pooldeck_cluster::objects::{Budget, Deletion, Owner, Owners, Readiness, Release, local_data};
 use pooldeck_model::{
     NodeStatus,
     cluster::{
@@ -38,6 +38,8 @@ pub(super) struct CachedPod {
     pub terminating: bool,
     /// Set if only finalizers keep the pod, and a drain would wait for it.
     pub held_deletion: Option<Box<Deletion>>,
+    /// Set if a drain has released the pod from its ReplicaSet, which has created its replacement.
+    pub release: Option<Box<Release>>,
     /// Its direct controller. `None` for a bare pod, and for one that belongs to its node.
     pub controller: Option<Owner>,
     /// The scheduler found no node for it and has not nominated one.
@@ -45,7 +47,7 @@ pub(super) struct CachedPod {
     /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
     pub labels: String,
     pub template: Box<PodTemplate>,
-    /// `None` if a drain ignores the pod: static, `DaemonSet` and finished pods, and terminating
+    /// `None` if a drain ignores the pod: static, `DaemonSet`, finished and released pods, and terminating
     /// pods outside a `StatefulSet`.
     pub eviction: Option<Box<EvictionInfo>>,
     pub details: PodDetails,
@@ -106,7 +108,8 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
 
     let workload = Owners::default().workload_of(&pod.metadata);
     let is_drained = !workload.is_node_bound();
-    let eviction = if is_drained && !finished {
+    let release = Release::of(&pod.metadata);
+    let eviction = if is_drained && !finished && release.is_none() {
         eviction_info(pod, &workload, pending)
     } else {
         None
@@ -126,6 +129,7 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
         finished,
         terminating: pod.metadata.deletion_timestamp.is_some(),
         held_deletion: held_deletion.map(Box::new),
+        release: release.map(Box::new),
         controller: Owner::of(&pod.metadata).filter(|_| is_drained),
         unschedulable: pod.status.as_ref().is_some_and(is_unschedulable),
         labels,
@@ -216,12 +220,13 @@ impl CachedPod {
 ///
 /// Pods that would lose data, that a PDB blocks or that finalizers hold are listed by name, and so are
 /// unready workloads. Pods that are exempt from their PDB are counted. `budgets` and `volumes` are
-/// `None` if they could not be listed.
+/// `None` if they could not be listed. A budget does not block a pod that `is_replaced_first` accepts.
 pub(super) fn drain_impact<'a>(
     pods: &'a BTreeMap<String, CachedPod>,
     budgets: Option<&BTreeMap<String, Budget>>,
     volumes: Option<&BTreeMap<String, CachedVolume>>,
     nodes: &'a BTreeMap<String, NodeStatus>,
+    is_replaced_first: impl Fn(&CachedPod) -> bool,
     now: Timestamp,
 ) -> BTreeMap<&'a str, EvictablePods> {
     let volumes = volumes.map(volumes::by_claim).unwrap_or_default();
@@ -245,6 +250,7 @@ pub(super) fn drain_impact<'a>(
         }
 
         let blocked_by = match budgets.map(|all| pdb::predict(name, pod, all, now)) {
+            Some(Eviction::Blocked(_)) if is_replaced_first(pod) => Vec::new(),
             Some(Eviction::Blocked(names)) => names,
             Some(Eviction::Exempt(budget)) => {
                 let exempt = &mut impact.entry(node).or_default().exempt;
@@ -330,6 +336,7 @@ mod tests {
             Some(&BTreeMap::new()),
             volumes,
             &nodes,
+            |_| false,
             Timestamp::UNIX_EPOCH,
         )
         .remove("s01")

@@ -9,10 +9,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::ReplicaSet,
     batch::v1::Job,
-    core::v1::{Node, NodeCondition, Taint},
+    core::v1::{Namespace, Node, NodeCondition, Taint},
 };
 use kube::{ResourceExt, core::PartialObjectMeta};
-use pooldeck_cluster::objects::Budget;
+use pooldeck_cluster::objects::{Budget, Deployment, Service};
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::{
@@ -32,10 +32,14 @@ use super::{
     owners::{CachedOwners, summarize_owner},
     pdb,
     pods::{CachedPod, drain_impact, label_value, summarize_daemon_set, summarize_pod},
-    requests, system_pods,
+    replace_first::{self, ReplaceFirstObstacles},
+    requests,
+    services::{ServingObjects, summarize_namespace},
+    system_pods,
     templates::TemplateTable,
     volumes::{CachedVolume, summarize_volume},
     warnings::WarningCache,
+    webhooks,
 };
 
 const MAX_IDENTIFIER_CHARS: usize = 64;
@@ -199,6 +203,7 @@ pub(super) struct CachedObjects<'a> {
     pub volumes: Option<&'a BTreeMap<String, CachedVolume>>,
     pub claims: Option<Claims<'a>>,
     pub daemon_sets: Option<&'a BTreeMap<String, CachedPod>>,
+    pub serving: ServingObjects<'a>,
 }
 
 /// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,pvc,sc,ds,rs,jobs -A -o json
@@ -233,6 +238,18 @@ pub fn from_objects(
                 classes: &cache(objects, provisions_on_demand)?,
             }),
             daemon_sets: Some(&cache(objects, summarize_daemon_set)?),
+            serving: ServingObjects {
+                deployments: Some(&cache(objects, Deployment::of)?),
+                services: Some(&cache(objects, Service::of)?),
+                webhooks: [
+                    Some(&cache(objects, webhooks::of_mutating)?),
+                    Some(&cache(objects, webhooks::of_validating)?),
+                ],
+                namespaces: Some(&cache::<PartialObjectMeta<Namespace>, _>(
+                    objects,
+                    summarize_namespace,
+                )?),
+            },
         },
         None,
         &PatchingSettings::default(),
@@ -278,6 +295,9 @@ pub(super) fn build_status(
         warnings: warnings.and_then(|cache| cache.recent(observed_at)),
         budgets: budgets.map(pdb::active),
         volumes_known: volumes.is_some(),
+        services: Arc::new(objects.serving.endpoints(pods)),
+        services_unknown: objects.serving.lacks_services(),
+        released_pods: replace_first::released_pods(pods),
         ..ClusterStatus::default()
     };
 
@@ -290,14 +310,24 @@ pub(super) fn build_status(
     system_pods::find_problems(&mut status, objects, warnings, observed_at);
 
     // The pods come first, because they stand in for DaemonSets that could not be listed.
-    let mut table = TemplateTable::new(objects);
+    let obstacles = ReplaceFirstObstacles::new(objects);
+    let mut table = TemplateTable::new(objects, &obstacles);
     count_pods(&mut status, objects, &mut table);
     status.daemon_sets = table.daemon_sets();
     status.templates = Arc::new(table.templates);
     drop_unused_labels(&mut status);
 
     // Record what a drain of each node would affect, and the pods that match a `wait_for` selector.
-    let mut impact = drain_impact(pods, budgets, volumes, nodes, observed_at);
+    let is_replaced_first =
+        |pod: &CachedPod| settings.replace_first && obstacles.is_unblocked_by_replacement(pod);
+    let mut impact = drain_impact(
+        pods,
+        budgets,
+        volumes,
+        nodes,
+        is_replaced_first,
+        observed_at,
+    );
     for (name, pod) in pods {
         if pod.eviction.is_some()
             && let Some(node) = &pod.node
@@ -344,7 +374,7 @@ fn count_pods<'a>(
         }
 
         node.add_requests(pod.template.requests);
-        let template = table.intern(pod, pod.terminating);
+        let template = table.intern(pod, pod.terminating || pod.release.is_some());
         node.place(template);
         if node.ready && !pod.terminating && !pod.readiness.is_ready {
             *status.unready_pods.entry(template).or_default() += 1;
@@ -529,6 +559,7 @@ mod tests {
             .map(|name| (name.to_owned(), NodeStatus::default()))
             .into();
         let objects = CachedObjects {
+            serving: ServingObjects::default(),
             nodes: &nodes,
             pods: &pods,
             budgets: None,

@@ -385,6 +385,7 @@ mod tests {
             .collect();
         let nodes = BTreeMap::from([("a".to_owned(), NodeStatus::default())]);
         let objects = CachedObjects {
+            serving: crate::k8s::services::ServingObjects::default(),
             nodes: &nodes,
             pods: &pods,
             budgets: None,

@@ -7,6 +7,7 @@ use pooldeck_model::cluster::scheduling::{NodeAffinity, PodTemplate, TemplateId,
 use super::{
     pdb,
     pods::{CachedPod, label_pairs},
+    replace_first::ReplaceFirstObstacles,
     snapshot::CachedObjects,
     volumes::{self, CachedVolume},
 };
@@ -14,6 +15,7 @@ use super::{
 /// The distinct templates of one snapshot. A [`TemplateId`] is an index into `templates`.
 pub(super) struct TemplateTable<'a> {
     objects: CachedObjects<'a>,
+    obstacles: &'a ReplaceFirstObstacles<'a>,
     volumes: BTreeMap<&'a str, &'a CachedVolume>,
     /// The pod labels that constraints refer to. Others, such as a pod's index, are dropped.
     label_keys: BTreeSet<&'a str>,
@@ -55,7 +57,7 @@ impl TemplateKey<'_> {
 }
 
 impl<'a> TemplateTable<'a> {
-    pub fn new(objects: CachedObjects<'a>) -> Self {
+    pub fn new(objects: CachedObjects<'a>, obstacles: &'a ReplaceFirstObstacles<'a>) -> Self {
         let pods = objects
             .daemon_sets
             .into_iter()
@@ -64,6 +66,7 @@ impl<'a> TemplateTable<'a> {
 
         Self {
             objects,
+            obstacles,
             volumes: objects.volumes.map(volumes::by_claim).unwrap_or_default(),
             label_keys: pods.flat_map(|pod| pod.template.pod_label_keys()).collect(),
             ids: HashMap::new(),
@@ -82,7 +85,10 @@ impl<'a> TemplateTable<'a> {
                 .budgets
                 .and_then(|budgets| pdb::covering(namespace, &pod.labels, budgets).next())
                 .map(|(name, _)| name.clone());
-            self.templates.push(key.to_template(budget));
+            self.templates.push(PodTemplate {
+                replace_first_obstacle: self.obstacles.of(pod),
+                ..key.to_template(budget)
+            });
             self.templates.len() - 1
         })
     }

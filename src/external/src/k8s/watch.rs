@@ -16,18 +16,20 @@ use futures::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    apps::v1::{DaemonSet, ReplicaSet},
+    admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration},
+    apps::v1::{DaemonSet, Deployment, ReplicaSet},
     batch::v1::Job,
-    core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service},
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
 use pooldeck_cluster::{
     api::ClusterWrite,
-    objects::{Budget, Owner},
+    objects::{self, Budget, Owner},
 };
 use pooldeck_model::{
-    ClusterStatus, NodeStatus, Pool, Script, Server, cluster::omission::Omission,
+    ClusterStatus, NodeStatus, Pool, Script, Server,
+    cluster::{omission::Omission, scheduling::Labels},
     pool::endpoint::API_PORT,
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -40,10 +42,12 @@ use super::{
     owners::{CachedOwners, summarize_owner},
     pods,
     replacements::{CheckRequests, Checker},
+    services::{ServingObjects, summarize_namespace},
     session::Session,
     snapshot, usage, volumes,
     warnings::WarningCache,
     watch_cache::{self, WatchCache},
+    webhooks::{self, Webhook},
 };
 use crate::ssh::{openssh::OpenSsh, relay::Relay};
 
@@ -60,7 +64,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 /// Limit for the first complete list of nodes and pods.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// How long the first snapshot waits for ReplicaSets and Jobs, without which it names other workloads.
+/// How long the first snapshot waits for the owners of pods, Services and webhooks.
 const OWNERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Objects in one page of a list. The full objects of a page are in memory together, and a page
@@ -252,36 +256,7 @@ pub async fn stream_snapshots(
 
     loop {
         tokio::select! {
-            event = events.nodes.try_next() => {
-                state.apply(event, |event| caches.nodes.apply(event, snapshot::summarize_node));
-            }
-            event = events.pods.try_next() => {
-                state.apply(event, |event| caches.apply_pod(event));
-            }
-            event = events.replica_sets.try_next() => {
-                state.apply_optional(event, &mut caches.replica_sets, summarize_owner);
-            }
-            event = events.jobs.try_next() => {
-                state.apply_optional(event, &mut caches.jobs, summarize_owner);
-            }
-            event = events.budgets.try_next() => {
-                state.apply_optional(event, &mut caches.budgets, Budget::of);
-            }
-            event = events.volumes.try_next() => {
-                state.apply_optional(event, &mut caches.volumes, volumes::summarize_volume);
-            }
-            event = events.claims.try_next() => {
-                state.apply_optional(event, &mut caches.claims, claims::summarize_claim);
-            }
-            event = events.classes.try_next() => {
-                state.apply_optional(event, &mut caches.classes, claims::provisions_on_demand);
-            }
-            event = events.daemon_sets.try_next() => {
-                state.apply_optional(event, &mut caches.daemon_sets, pods::summarize_daemon_set);
-            }
-            event = events.warnings.try_next() => {
-                state.apply(event, |event| caches.warnings.apply(event));
-            }
+            () = events.apply_next(&mut caches, &mut state) => (),
 
             // A poll has a result even if it fails, so it does not count as a response.
             Some(polled) = addon_polls.next() => {
@@ -327,7 +302,7 @@ pub async fn stream_snapshots(
             return WatchError::OverLimit(reason);
         }
 
-        if !caches.owners().are_listed() && state.started.elapsed() < OWNERS_TIMEOUT {
+        if !caches.has_workloads() && state.started.elapsed() < OWNERS_TIMEOUT {
             continue;
         }
         let is_due = state.changed && state.may_publish;
@@ -388,6 +363,11 @@ struct Events {
     claims: EventStream<PersistentVolumeClaim>,
     classes: EventStream<StorageClass>,
     daemon_sets: EventStream<DaemonSet>,
+    deployments: EventStream<Deployment>,
+    services: EventStream<Service>,
+    mutating_webhooks: EventStream<MutatingWebhookConfiguration>,
+    validating_webhooks: EventStream<ValidatingWebhookConfiguration>,
+    namespaces: EventStream<PartialObjectMeta<Namespace>>,
     warnings: EventStream<Event>,
 }
 
@@ -403,9 +383,65 @@ impl Events {
             claims: watch_all(&client, None),
             classes: watch_all(&client, None),
             daemon_sets: watch_all(&client, None),
+            deployments: watch_all(&client, None),
+            services: watch_all(&client, None),
+            mutating_webhooks: watch_all(&client, None),
+            validating_webhooks: watch_all(&client, None),
+            namespaces: watch_all(&client, None),
             // Filter on the server: about 90% of events are not warnings.
             warnings: watch_all(&client, Some("type=Warning")),
             client,
+        }
+    }
+
+    /// Waits for the next event of any kind, and applies it. Cancelling this loses no event.
+    async fn apply_next(&mut self, caches: &mut Caches, state: &mut WatchState) {
+        tokio::select! {
+            event = self.nodes.try_next() => {
+                state.apply(event, |event| caches.nodes.apply(event, snapshot::summarize_node));
+            }
+            event = self.pods.try_next() => {
+                state.apply(event, |event| caches.apply_pod(event));
+            }
+            event = self.replica_sets.try_next() => {
+                state.apply_optional(event, &mut caches.replica_sets, summarize_owner);
+            }
+            event = self.jobs.try_next() => {
+                state.apply_optional(event, &mut caches.jobs, summarize_owner);
+            }
+            event = self.budgets.try_next() => {
+                state.apply_optional(event, &mut caches.budgets, Budget::of);
+            }
+            event = self.volumes.try_next() => {
+                state.apply_optional(event, &mut caches.volumes, volumes::summarize_volume);
+            }
+            event = self.claims.try_next() => {
+                state.apply_optional(event, &mut caches.claims, claims::summarize_claim);
+            }
+            event = self.classes.try_next() => {
+                state.apply_optional(event, &mut caches.classes, claims::provisions_on_demand);
+            }
+            event = self.daemon_sets.try_next() => {
+                state.apply_optional(event, &mut caches.daemon_sets, pods::summarize_daemon_set);
+            }
+            event = self.deployments.try_next() => {
+                state.apply_optional(event, &mut caches.deployments, objects::Deployment::of);
+            }
+            event = self.services.try_next() => {
+                state.apply_optional(event, &mut caches.services, objects::Service::of);
+            }
+            event = self.mutating_webhooks.try_next() => {
+                state.apply_optional(event, &mut caches.mutating_webhooks, webhooks::of_mutating);
+            }
+            event = self.validating_webhooks.try_next() => {
+                state.apply_optional(event, &mut caches.validating_webhooks, webhooks::of_validating);
+            }
+            event = self.namespaces.try_next() => {
+                state.apply_optional(event, &mut caches.namespaces, summarize_namespace);
+            }
+            event = self.warnings.try_next() => {
+                state.apply(event, |event| caches.warnings.apply(event));
+            }
         }
     }
 
@@ -421,6 +457,19 @@ impl Events {
         relist_if_incomplete(client, &mut self.claims, &caches.claims);
         relist_if_incomplete(client, &mut self.classes, &caches.classes);
         relist_if_incomplete(client, &mut self.daemon_sets, &caches.daemon_sets);
+        relist_if_incomplete(client, &mut self.deployments, &caches.deployments);
+        relist_if_incomplete(client, &mut self.services, &caches.services);
+        relist_if_incomplete(
+            client,
+            &mut self.mutating_webhooks,
+            &caches.mutating_webhooks,
+        );
+        relist_if_incomplete(
+            client,
+            &mut self.validating_webhooks,
+            &caches.validating_webhooks,
+        );
+        relist_if_incomplete(client, &mut self.namespaces, &caches.namespaces);
     }
 }
 
@@ -462,6 +511,11 @@ struct Caches {
     /// Whether each storage class provisions volumes on demand.
     classes: WatchCache<bool>,
     daemon_sets: WatchCache<pods::CachedPod>,
+    deployments: WatchCache<objects::Deployment>,
+    services: WatchCache<objects::Service>,
+    mutating_webhooks: WatchCache<Vec<Webhook>>,
+    validating_webhooks: WatchCache<Vec<Webhook>>,
+    namespaces: WatchCache<Labels>,
     warnings: WarningCache,
 }
 
@@ -477,12 +531,43 @@ impl Caches {
             claims: WatchCache::new("PersistentVolumeClaims", MAX_VOLUMES, MAX_OTHER_BYTES),
             classes: WatchCache::new("StorageClasses", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
             daemon_sets: WatchCache::new("DaemonSets", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
+            deployments: WatchCache::new("Deployments", MAX_OWNERS, MAX_OTHER_BYTES),
+            services: WatchCache::new("Services", MAX_OWNERS, MAX_OTHER_BYTES),
+            mutating_webhooks: WatchCache::new(
+                "mutating webhooks",
+                MAX_OTHER_OBJECTS,
+                MAX_OTHER_BYTES,
+            ),
+            validating_webhooks: WatchCache::new(
+                "validating webhooks",
+                MAX_OTHER_OBJECTS,
+                MAX_OTHER_BYTES,
+            ),
+            namespaces: WatchCache::new("namespaces", MAX_OTHER_OBJECTS, MAX_OTHER_BYTES),
             warnings: WarningCache::default(),
         }
     }
 
     fn owners(&self) -> CachedOwners<'_> {
         CachedOwners::new(&self.replica_sets, &self.jobs)
+    }
+
+    fn serving(&self) -> ServingObjects<'_> {
+        ServingObjects {
+            deployments: self.deployments.items(),
+            services: self.services.items(),
+            webhooks: [
+                self.mutating_webhooks.items(),
+                self.validating_webhooks.items(),
+            ],
+            namespaces: self.namespaces.items(),
+        }
+    }
+
+    /// Returns whether the kinds are listed without which a preview would have other verdicts.
+    fn has_workloads(&self) -> bool {
+        let serving = self.serving();
+        self.owners().are_listed() && serving.deployments.is_some() && !serving.lacks_services()
     }
 
     /// Applies an event to the pods, and returns whether they have changed.
@@ -520,6 +605,7 @@ impl Caches {
             volumes: self.volumes.items(),
             claims: claims.map(|(claims, classes)| claims::Claims { claims, classes }),
             daemon_sets: self.daemon_sets.items(),
+            serving: self.serving(),
         })
     }
 
@@ -541,6 +627,14 @@ impl Caches {
     fn enforce_limits(&mut self, events: &mut Events) -> Result<(), String> {
         suspend_if_too_large(&mut events.replica_sets, &mut self.replica_sets);
         suspend_if_too_large(&mut events.jobs, &mut self.jobs);
+        suspend_if_too_large(&mut events.deployments, &mut self.deployments);
+        suspend_if_too_large(&mut events.services, &mut self.services);
+        suspend_if_too_large(&mut events.mutating_webhooks, &mut self.mutating_webhooks);
+        suspend_if_too_large(
+            &mut events.validating_webhooks,
+            &mut self.validating_webhooks,
+        );
+        suspend_if_too_large(&mut events.namespaces, &mut self.namespaces);
 
         self.nodes.enforce_limits()?;
         self.pods.enforce_limits()?;
@@ -557,8 +651,9 @@ impl Caches {
         if let Some(origin) = watch_cache::dominant(bytes) {
             let had_pods = self.pods.halve(&origin);
             let had_daemon_sets = self.daemon_sets.halve(&origin);
+            let had_services = self.services.halve(&origin);
             // A volume that no pod mounts is listed like a pod.
-            if had_pods || had_daemon_sets || self.volumes.halve(&origin) {
+            if had_pods || had_daemon_sets || had_services || self.volumes.halve(&origin) {
                 return Ok(());
             }
         }
@@ -578,6 +673,7 @@ impl Caches {
         all.extend(self.volumes.missing().chain(self.volumes.truncated()));
         all.extend(self.claims.missing().chain(self.claims.truncated()));
         all.extend(self.classes.missing());
+        all.extend(self.deployments.missing().chain(self.services.missing()));
         all.extend(
             self.daemon_sets
                 .missing()

@@ -51,6 +51,8 @@ pub enum BlockCause {
     ForceRefused { message: String },
     /// An evicted pod of the workload has no Ready replacement.
     Replacement { message: String },
+    /// It is its Deployment's last Ready pod, and keeps serving because no other has become Ready.
+    LastReadyPod { message: String },
     /// One of the pool's own gates is closed after the evictions.
     ClosedGate { message: String },
 }
@@ -103,6 +105,7 @@ impl BlockCause {
             Self::Recreated => "a recreated pod".to_owned(),
             Self::ApiError { .. } | Self::ForceRefused { .. } => "an API error".to_owned(),
             Self::Replacement { .. } => "a missing replacement pod".to_owned(),
+            Self::LastReadyPod { .. } => "a Deployment's last Ready pod".to_owned(),
             Self::ClosedGate { .. } => "a closed gate".to_owned(),
         }
     }
@@ -121,6 +124,9 @@ impl BlockCause {
             Self::DataLoss { .. } => "evicted, and the data is lost",
             Self::Replacement { .. } => {
                 "its remaining pods are evicted, and it may stay unavailable"
+            }
+            Self::LastReadyPod { .. } => {
+                "evicted, and its Deployment is down until a new pod is Ready"
             }
             Self::ClosedGate { .. } => "the server is reset although the pool's gates are closed",
             Self::Recreated | Self::ForceRefused { .. } => {
@@ -167,6 +173,7 @@ impl fmt::Display for BlockCause {
             Self::ApiError { message } => write!(f, "eviction failed: {message}"),
             Self::ForceRefused { message } => write!(f, "force failed: {message}"),
             Self::Replacement { message } => f.write_str(message),
+            Self::LastReadyPod { message } => write!(f, "its last Ready pod is kept: {message}"),
             Self::ClosedGate { message } => write!(f, "closed gate: {message}"),
         }
     }
@@ -176,11 +183,12 @@ impl BlockedPod {
     /// Returns the word in `POOLDECK_OVERRIDE` that forces this pod: `CAUSE:POD`, except that a PDB
     /// is overridden as a whole, and a recreated pod or a replacement by its workload.
     pub fn override_key(&self) -> String {
+        let workload = || format!("{}/{}", self.namespace(), self.owner.replacen(' ', "/", 1));
         let subject = match &self.cause {
             BlockCause::Pdb { name, .. } => name.clone(),
-            BlockCause::Recreated | BlockCause::Replacement { .. } => {
-                format!("{}/{}", self.namespace(), self.owner.replacen(' ', "/", 1))
-            }
+            BlockCause::Recreated | BlockCause::Replacement { .. } => workload(),
+            // An operator who gives up the last pod is not asked again about its replacement.
+            BlockCause::LastReadyPod { .. } => return format!("replacement:{}", workload()),
             _ => self.pod.clone(),
         };
         format!("{}:{subject}", self.cause.kind())

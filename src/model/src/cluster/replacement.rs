@@ -48,6 +48,8 @@ pub enum ReplacementProblem {
     Rejected(String),
     /// The new pod refers to an object that does not exist.
     CannotStart(String),
+    /// The API server refuses to let the new pod start before the old one is evicted.
+    CannotReplaceFirst(String),
     /// The result cannot be predicted, or the check failed.
     Uncertain(String),
 }

@@ -7,7 +7,7 @@ use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::{pods::Resources, termination::Termination};
+use super::{pods::Resources, replace_first::ReplaceFirstObstacle, termination::Termination};
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -73,6 +73,10 @@ impl Workload {
 
     pub fn is_bare_pod(&self) -> bool {
         self.kind == "Pod"
+    }
+
+    pub fn is_deployment(&self) -> bool {
+        self.kind == "Deployment"
     }
 
     pub fn is_job(&self) -> bool {
@@ -146,6 +150,9 @@ pub struct PodTemplate {
     /// A PodDisruptionBudget that covers the pod, as `NAMESPACE/NAME`.
     #[serde(skip_serializing_if = "is_default")]
     pub budget: Option<String>,
+    /// Set only for the pod of a Deployment.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replace_first_obstacle: Option<ReplaceFirstObstacle>,
     /// Cluster Autoscaler's `safe-to-evict` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub safe_to_evict: Option<bool>,

@@ -17,6 +17,7 @@ use crate::plan::{
     checks::{health, removal},
     command::CommandLine,
     context::PlanContext,
+    format::list,
     pods::{self, PodImpact},
 };
 
@@ -104,7 +105,14 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
 
     removal::warn_stalled_drains(summary, context, pool, &drained);
     removal::note_if_blocked(summary, IfBlocked::Revert);
-    let reason = removal::confirmation_reason(pool, 1, capacity);
+
+    // Unlike a reboot, maintenance keeps a workload that needs this server down after the run.
+    let down = list(summary.pods.down_until_return(), 2);
+    let reason = if down.is_empty() {
+        removal::confirmation_reason(pool, 1, capacity)
+    } else {
+        Some(format!("{down} will be down until {name} returns"))
+    };
     removal::require_name_if_risky(&mut draft, pool, reason);
 
     if pool.is_control_plane(name) {

@@ -697,7 +697,10 @@ fn evict(
         needs.dedup();
         let mut variables = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
         variables.insert(gates::PACED.to_owned(), "1".to_owned());
-        drains.push(builder.add(Action::Drain, name, &needs, variables));
+        let drain = builder.add(Action::Drain, name, &needs, variables);
+        // The undo of the cordon restores released pods, also if an operator had cordoned the node.
+        builder.policy(cordon).undo = UndoRule::CleansUpAfter(drain);
+        drains.push(drain);
     }
     drains
 }

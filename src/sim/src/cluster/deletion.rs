@@ -13,7 +13,7 @@ const MAX_ENDED_PODS: usize = 200;
 /// The default of a Job's `backoffLimit`.
 const BACKOFF_LIMIT: u32 = 6;
 
-/// What keeps the pods of a workload from being evicted or deleted.
+/// What keeps the pods of a workload from being released, evicted or deleted.
 #[derive(Debug, Clone, Default)]
 pub struct Obstacles {
     /// A further PDB, `NAME-2`, selects them too.
@@ -24,6 +24,8 @@ pub struct Obstacles {
     pub deletion: Option<Refusal>,
     /// The kubelet fails to stop them, as with a hung NFS mount.
     pub never_stops: bool,
+    /// Its Deployment has the strategy `Recreate`.
+    pub is_recreated: bool,
 }
 
 /// A Job object. Its pods run until they are deleted.
@@ -127,7 +129,7 @@ impl SimCluster {
     }
 
     /// Has the controller of the pod at `index` create a pending one in its place.
-    fn replace(&mut self, index: usize, now: Timestamp) {
+    pub(super) fn replace(&mut self, index: usize, now: Timestamp) {
         self.pods[index].is_replaced = true;
         let old = self.pods[index].clone();
 

@@ -5,11 +5,12 @@
 mod deletion;
 mod node;
 mod pod;
+mod release;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_cluster::objects::ConfigMap;
+use pooldeck_cluster::objects::{Budget, ConfigMap};
 use pooldeck_model::{
     Bytes, Capacity, ServerName,
     cluster::{
@@ -17,6 +18,7 @@ use pooldeck_model::{
         etcd::EtcdAlarm,
         pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
         replacement::ReplacementProblem,
+        scheduling::Selector,
         termination::Termination,
     },
     host::devices::GpuVendor,
@@ -522,8 +524,8 @@ impl SimCluster {
     }
 
     /// Returns, by node, the pods that a drain's preview names: those that would lose data, and
-    /// those whose PDB allows no eviction.
-    pub fn evictable(&self, now: Timestamp) -> BTreeMap<&str, EvictablePods> {
+    /// those whose PDB allows no eviction. `replaces_first` is the pool's setting.
+    pub fn evictable(&self, replaces_first: bool, now: Timestamp) -> BTreeMap<&str, EvictablePods> {
         let exhausted: Vec<&String> = self
             .budgets
             .iter()
@@ -533,7 +535,10 @@ impl SimCluster {
 
         let mut found: BTreeMap<&str, EvictablePods> = BTreeMap::new();
         for pod in &self.pods {
-            if pod.owner == PodController::Node || pod.terminates_at.is_some() {
+            if pod.owner == PodController::Node
+                || pod.terminates_at.is_some()
+                || pod.release.is_some()
+            {
                 continue;
             }
             let Some(node) = pod.node.as_deref() else {
@@ -542,7 +547,13 @@ impl SimCluster {
 
             // A simulated PDB has the name of its workload.
             let mut blocking = Vec::new();
-            if exhausted.contains(&&pod.workload) {
+            let is_replaced_first = || {
+                replaces_first
+                    && pod.owner == PodController::Deployment
+                    && self.is_ready(pod, now)
+                    && self.replace_first_obstacle(pod, now).is_none()
+            };
+            if exhausted.contains(&&pod.workload) && !is_replaced_first() {
                 blocking.push(pod.workload.clone());
             }
             let loses_data =
@@ -575,11 +586,40 @@ impl SimCluster {
     pub(crate) fn budget(&self, workload: &str, now: Timestamp) -> Option<BudgetStatus> {
         let required = *self.budgets.get(workload)?;
         let (ready, total) = self.ready_count(workload, now);
+
+        // A pod without a controller counts as healthy, but not as expected.
+        let released = self.pods.iter().filter(|pod| {
+            pod.release.is_some() && pod.workload == workload && self.is_ready(pod, now)
+        });
         Some(BudgetStatus {
-            ready: saturating_u32(ready),
+            ready: saturating_u32(ready + released.count()),
             required: saturating_u32(required),
             total: saturating_u32(total),
         })
+    }
+
+    /// Returns the PDBs that select the pods of a workload. A PDB has the name of its workload.
+    pub(crate) fn budgets_of(&self, workload: &str, now: Timestamp) -> Vec<Budget> {
+        let Some(counts) = self.budget(workload, now) else {
+            return Vec::new();
+        };
+
+        let (namespace, name) = workload.split_once('/').unwrap_or_default();
+        let budget = |suffix| Budget {
+            namespace: namespace.to_owned(),
+            name: format!("{name}{suffix}"),
+            selector: Some(Selector::equal([("app", name)])),
+            allows_disruption: counts.ready > counts.required,
+            protects_both_of_two: counts.required > 1,
+            counts,
+            ..Budget::default()
+        };
+
+        let obstacles = self.obstacles.get(workload);
+        if obstacles.is_some_and(|obstacles| obstacles.has_second_budget) {
+            return vec![budget(""), budget("-2")];
+        }
+        vec![budget("")]
     }
 
     /// Returns the status of each PDB that requires and selects at least one pod.

@@ -1,6 +1,7 @@
 //! A simulated Pod object, and how previews see it.
 
 use jiff::Timestamp;
+use pooldeck_cluster::objects::Release;
 use pooldeck_model::{
     Bytes,
     cluster::{
@@ -91,8 +92,10 @@ pub struct SimPod {
     /// When the containers of a terminating pod exit. Without a `deletion`, it then disappears.
     pub terminates_at: Option<Timestamp>,
     pub deletion: Option<SimDeletion>,
-    /// Its controller no longer counts this terminating pod.
+    /// Its controller no longer counts this pod, which is terminating or released.
     pub is_replaced: bool,
+    /// What a drain has changed to release it from its ReplicaSet.
+    pub release: Option<Release>,
 }
 
 impl SimPod {
@@ -141,7 +144,9 @@ impl SimPod {
             ("apps.kubernetes.io/pod-index", PodController::StatefulSet) => {
                 self.name.rsplit('-').next()
             }
-            ("pod-template-hash", PodController::Deployment) => Some("5d9f"),
+            ("pod-template-hash", PodController::Deployment) if self.release.is_none() => {
+                Some("5d9f")
+            }
             ("k8s-app", _) if self.workload == COREDNS => Some("kube-dns"),
             ("k8s-app", _) if self.workload == KUBE_PROXY => Some("kube-proxy"),
             ("pod-template-generation", _) if self.workload == KUBE_PROXY => Some("1"),
@@ -177,6 +182,7 @@ impl SimPod {
             && self.node_selector == other.node_selector
             && self.tolerates_cordon == other.tolerates_cordon
             && self.terminates_at.is_some() == other.terminates_at.is_some()
+            && self.release == other.release
     }
 
     /// Returns what scheduling predictions need to know about the pod.
@@ -195,7 +201,7 @@ impl SimPod {
             node_selector: Selector::equal(self.node_selector),
             volume_affinity: self.volume_node().map(on_node).into_iter().collect(),
             tolerations: self.tolerations(),
-            terminating: self.terminates_at.is_some(),
+            terminating: self.terminates_at.is_some() || self.release.is_some(),
             budget: cluster
                 .budgets
                 .contains_key(&self.workload)

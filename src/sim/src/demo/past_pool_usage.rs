@@ -26,7 +26,7 @@ pub fn entries(
     cluster: &SimCluster,
 ) -> Result<BTreeMap<String, Option<String>>, StoreError> {
     let now = world.clock.start();
-    let nodes = api::status(cluster, now).nodes;
+    let nodes = api::status(cluster, true, now).nodes;
     let merged = one_pod_per_workload(cluster);
 
     // This is the longest task before the demo's first frame.

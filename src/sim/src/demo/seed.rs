@@ -126,7 +126,7 @@ fn observe_pools(
         let cluster = &world.clusters[&id];
         cache.extend(past_pool_usage::entries(world, pool, cluster)?);
 
-        let mut status = api::status(cluster, world.now());
+        let mut status = api::status(cluster, true, world.now());
         status.inspection = inspection::of(world, pool);
         cache.insert(cache_key::pool(name), Some(json(&status)?));
         // The past runs are planned from this status, and had their workloads checked.

@@ -7,10 +7,10 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_cluster::objects::{
-    Budget, ContainerProblem, Controller, Deletion, Event, Job, JobState, Node, NodeCondition,
-    NodeTaint, Phase, Pod, Readiness,
+    ContainerProblem, Controller, Deletion, Event, Job, JobState, Node, NodeCondition, NodeTaint,
+    Phase, Pod, Readiness,
 };
-use pooldeck_model::cluster::scheduling::{Selector, Taint, Workload};
+use pooldeck_model::cluster::scheduling::{Taint, Workload};
 
 use crate::{
     cluster::{
@@ -150,6 +150,7 @@ impl<'a> View<'a> {
             address: is_running
                 .then(|| format!("10.244.{}.{}", pod.uid / 256 % 256, pod.uid % 256)),
             job: (pod.owner == PodController::Job).then(|| workload.name.clone()),
+            release: pod.release.clone(),
             workload,
             runs_to_completion: pod.owner == PodController::Job
                 || pod.termination(cluster).never_restarts,
@@ -295,29 +296,6 @@ impl<'a> View<'a> {
             failed: job.failed_pods,
             state,
         }
-    }
-
-    /// Returns the PDBs that select the pods of a workload. A PDB has the name of its workload.
-    pub fn budgets_of(&self, workload: &str) -> Vec<Budget> {
-        let Some(counts) = self.cluster.budget(workload, self.now) else {
-            return Vec::new();
-        };
-
-        let (namespace, name) = workload.split_once('/').unwrap_or_default();
-        let budget = |suffix| Budget {
-            namespace: namespace.to_owned(),
-            name: format!("{name}{suffix}"),
-            selector: Some(Selector::equal([("app", name)])),
-            allows_disruption: counts.ready > counts.required,
-            counts,
-            ..Budget::default()
-        };
-
-        let obstacles = self.cluster.obstacles.get(workload);
-        if obstacles.is_some_and(|obstacles| obstacles.has_second_budget) {
-            return vec![budget(""), budget("-2")];
-        }
-        vec![budget("")]
     }
 
     pub fn pod_events(&self, pod: &Pod) -> Vec<Event> {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_cluster::{
     api::{ApiError, ApiResult, ClusterRead, EtcdMember, EventSubject, GateObjects, PodQuery},
-    objects::{Budget, ConfigMap, Controller, Event, Job, Node, Pod, Volume},
+    objects::{Budget, ConfigMap, Controller, Deployment, Event, Job, Node, Pod, Service, Volume},
 };
 use pooldeck_model::{
     cluster::scheduling::Workload,
@@ -114,6 +114,16 @@ impl ClusterRead for ApiSession {
         .await
     }
 
+    async fn deployment(&self, workload: &Workload) -> ApiResult<Option<Deployment>> {
+        self.read(|view| view.cluster.deployment(&workload.to_string(), view.now))
+            .await
+    }
+
+    /// Simulated workloads have no Services.
+    async fn services(&self, _: &str) -> ApiResult<Vec<Service>> {
+        self.read(|_| Vec::new()).await
+    }
+
     async fn wanted_pods(&self, workload: &Workload) -> ApiResult<Option<u32>> {
         if workload.is_job() || workload.is_node_bound() {
             return self.read(|_| None).await;
@@ -147,7 +157,7 @@ impl ClusterRead for ApiSession {
             let workloads = view.cluster.budgets.keys();
             workloads
                 .filter(|workload| is_in(namespace, workload))
-                .flat_map(|workload| view.budgets_of(workload))
+                .flat_map(|workload| view.cluster.budgets_of(workload, view.now))
                 .collect()
         })
         .await
@@ -162,6 +172,7 @@ impl ClusterRead for ApiSession {
                     on_host: node.is_some(),
                     is_pinned: node.is_some(),
                     affinity_values: node.map(str::to_owned).into_iter().collect(),
+                    is_shared: false,
                 })
             });
             volumes.collect()

@@ -189,6 +189,10 @@ impl ApiSession {
                 let index = find_pod(cluster, pod)?;
                 cluster.pods[index].finalizer = None;
             }
+            Write::ReleasePod(pod, release) => {
+                cluster.release_pod(find_pod(cluster, pod)?, release, now);
+            }
+            Write::RestorePod(pod, _) => cluster.adopt_pod(find_pod(cluster, pod)?, now),
             Write::SaveConfigMap(map) => return save_config_map(cluster, map).map(Some),
             Write::DeleteConfigMap {
                 name,
@@ -309,7 +313,7 @@ fn admit_eviction(view: &View<'_>, target: &PodRef) -> ApiResult<()> {
         return Ok(());
     }
 
-    match &view.budgets_of(&pod.workload)[..] {
+    match &cluster.budgets_of(&pod.workload, view.now)[..] {
         [] => Ok(()),
         [Budget { counts, .. }] => {
             let is_exempt = !cluster.is_ready(pod, view.now)

@@ -47,7 +47,7 @@ fn event_lines(world: &SimState, call: &ScriptCall) -> Result<Vec<String>, Scrip
         .and_then(|id| world.clusters.get(&id))
         .ok_or_else(|| ScriptExit::unknown("connection refused"))?;
 
-    let events = api::status(cluster, world.now())
+    let events = api::status(cluster, true, world.now())
         .warnings
         .unwrap_or_default();
     let lines = events.iter().map(|event| {

@@ -78,7 +78,7 @@ impl BlockedDrain<'_> {
         let mut counts = BTreeMap::<_, usize>::new();
         for pod in &forced {
             let noun = match pod.cause {
-                BlockCause::Replacement { .. } => "workload",
+                BlockCause::Replacement { .. } | BlockCause::LastReadyPod { .. } => "workload",
                 BlockCause::ClosedGate { .. } => "node",
                 _ => "pod",
             };

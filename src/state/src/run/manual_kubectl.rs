@@ -161,6 +161,7 @@ impl<'a> Builder<'a> {
         self.kubectl("drain NODE --ignore-daemonsets --timeout=15m", &[]);
 
         self.note("Not checked: replacement pods, the pool's gates and consent per workload. All pods leave at once.");
+        self.note("A pod with the annotation pooldeck/released already has a replacement, and needs --force.");
         self.note("kubectl refuses emptyDir data and pods without a controller; append --delete-emptydir-data or --force to accept that.");
         self.note(
             "It evicts pods with hostPath data or a local PersistentVolume without a warning.",

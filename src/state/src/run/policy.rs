@@ -847,7 +847,7 @@ impl Run {
         }
     }
 
-    fn made_changes(&self, step: StepId) -> bool {
+    pub(super) fn made_changes(&self, step: StepId) -> bool {
         self.progress_of(step)
             .is_some_and(|progress| progress.changes)
     }

@@ -61,7 +61,7 @@ impl Run {
                 self.step_direction(step) == Direction::Forward
             }
             StepState::Verified => {
-                self.is_held_by_stopped_drain(&step.target) && self.has_undo_work(step)
+                self.is_held_by_stopped_drain(&step.target) && self.made_changes(step.id)
             }
             _ => false,
         }

@@ -225,6 +225,9 @@ fn risks(plan: &Plan) -> Vec<Finding> {
         }
     }
     degraded.extend(pods.blocked(NAMED_PODS));
+    degraded.extend(pods.waiting());
+    let lost_services = pods.rescheduling.iter().flat_map(|all| &all.lost_services);
+    degraded.extend(lost_services.take(NAMED_PODS).cloned());
     degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
         && plan.falls_short()
@@ -241,6 +244,7 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     risks.extend(pods_not_replaced(plan));
     risks.extend(unschedulable_pods(plan));
     risks.extend(refused_evictions(plan));
+    risks.extend(interrupted_workloads(plan));
     for text in &degraded {
         risks.push(Finding::risk(plan, Health::Degraded, text));
     }
@@ -291,6 +295,26 @@ fn refused_evictions(plan: &Plan) -> Vec<Finding> {
         .take(NAMED_PODS)
         .map(|text| Finding::risk(plan, Health::Degraded, text))
         .collect()
+}
+
+/// Reports the workloads that are down until their new pod is Ready.
+fn interrupted_workloads(plan: &Plan) -> Option<Finding> {
+    let workloads = plan.summary.pods.workloads().iter();
+    let interrupted: Vec<_> = workloads
+        .filter(|impact| impact.is_interrupted && !impact.result().ends_pods())
+        .collect();
+
+    let text = match interrupted[..] {
+        [] => return None,
+        [only] => format!("{} is down until its new pod is Ready", only.workload),
+        _ => format!(
+            "{} workloads are down until their new pods are Ready",
+            interrupted.len()
+        ),
+    };
+    let mut finding = Finding::risk(plan, Health::Degraded, &text);
+    finding.details = reasons(interrupted, |result| result == WorkloadResult::Interrupted);
+    Some(finding)
 }
 
 /// Reports the evicted pods that may or may not run again, and then those that are likely to.

@@ -11,14 +11,16 @@ use pooldeck_cluster::{
         NodeChange, PodQuery, PodTest, Refusal, RefusedBy, TestPod, TestResult, Write,
     },
     objects::{
-        Budget, ConfigMap, Controller, Event, Job, Node, Owner, Owners, Pod, PodRef, Volume,
+        Budget, ConfigMap, Controller, Deployment, Event, Job, Node, Owner, Owners, Pod, PodRef,
+        Service, Volume,
+        release::{RELEASED_ANNOTATION, TEMPLATE_HASH_LABEL},
     },
 };
 use pooldeck_model::{cluster::scheduling::Workload, pool::gate::ObjectGate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Cluster, Request, metadata};
+use super::{Cluster, Request, controlled_by, metadata};
 
 /// The API server's limit on the data of a `ConfigMap`.
 const MAX_CONFIG_MAP_BYTES: usize = 1 << 20;
@@ -169,6 +171,20 @@ impl ClusterRead for Session<'_> {
                 cluster.list("DaemonSet", is_in(namespace), Controller::of_daemon_set),
             ];
             lists.concat()
+        })
+    }
+
+    async fn deployment(&self, workload: &Workload) -> ApiResult<Option<Deployment>> {
+        self.read("deployment", |cluster| {
+            // An object caches only one kind of summary.
+            let json = cluster.get("Deployment", &workload.name)?;
+            Some(Deployment::of(&Deserialize::deserialize(json).unwrap()))
+        })
+    }
+
+    async fn services(&self, namespace: &str) -> ApiResult<Vec<Service>> {
+        self.read("services", |cluster| {
+            cluster.list("Service", is_in(Some(namespace)), Service::of)
         })
     }
 
@@ -351,6 +367,28 @@ pub(super) fn carry_out(cluster: &mut Cluster, write: &Write) -> ApiResult<Optio
         Write::RemoveFinalizers(pod) => {
             require(cluster, "Pod", &pod.name, "uid", &pod.uid)?;
             cluster.remove("Pod", &pod.name);
+        }
+        Write::ReleasePod(pod, release) => {
+            require(cluster, "Pod", &pod.name, "uid", &pod.uid)?;
+            let metadata = &mut cluster.edit("Pod", &pod.name)["metadata"];
+            metadata["labels"]
+                .as_object_mut()
+                .unwrap()
+                .remove(TEMPLATE_HASH_LABEL);
+            metadata["annotations"] = json!({RELEASED_ANNOTATION: release.template_hash});
+            metadata["ownerReferences"] =
+                controlled_by(&format!("Deployment/{}", release.deployment));
+            metadata["ownerReferences"][0]["controller"] = false.into();
+        }
+        Write::RestorePod(pod, release) => {
+            require(cluster, "Pod", &pod.name, "uid", &pod.uid)?;
+            let metadata = &mut cluster.edit("Pod", &pod.name)["metadata"];
+            metadata["labels"][TEMPLATE_HASH_LABEL] = json!(release.template_hash);
+            metadata["annotations"] = json!({});
+            metadata["ownerReferences"] = controlled_by(&format!(
+                "ReplicaSet/{}-{}",
+                release.deployment, release.template_hash
+            ));
         }
         Write::SaveConfigMap(map) => return save_config_map(cluster, map).map(Some),
         Write::DeleteConfigMap {

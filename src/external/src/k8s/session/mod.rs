@@ -22,6 +22,9 @@ use self::{host::Host, reads::ResourceType, requests::Requests};
 use super::{SessionError, watch::sanitized_config};
 use crate::ssh::{ScriptOutput, openssh::OpenSsh, relay::Relay};
 
+/// Size limit for a variable that is sent to the control plane.
+const MAX_VARIABLE_BYTES: usize = 16 << 10;
+
 const SCRIPT: &str = "api-session";
 
 /// Implements the traits of `pooldeck_cluster::api` for a real API server.
@@ -45,10 +48,15 @@ impl Session {
         server: &Server,
         call: &Script,
     ) -> Result<Self, SessionError> {
-        let script = Script {
+        let mut script = Script {
             name: SCRIPT,
             ..call.clone()
         };
+        // Only the step needs the lists of workloads, which can exceed what Linux allows for a variable.
+        script
+            .env
+            .retain(|_, value| value.len() <= MAX_VARIABLE_BYTES);
+
         let (relay, header) = Relay::open_session(Arc::clone(ssh), server.clone(), script.clone())
             .await
             .map_err(SessionError::Transport)?

@@ -13,7 +13,10 @@ use k8s_openapi::api::{core::v1 as core, storage::v1::VolumeAttachment};
 use kube::core::discovery::v2::{ACCEPT_AGGREGATED_DISCOVERY_V2, APIGroupDiscoveryList};
 use pooldeck_cluster::{
     api::{ApiError, ApiResult, ClusterRead, EtcdMember, EventSubject, GateObjects, PodQuery},
-    objects::{Budget, ConfigMap, Controller, Event, Job, Node, Owner, Owners, Pod, Volume},
+    objects::{
+        Budget, ConfigMap, Controller, Deployment, Event, Job, Node, Owner, Owners, Pod, Service,
+        Volume,
+    },
 };
 use pooldeck_model::{cluster::scheduling::Workload, pool::gate::ObjectGate};
 use serde::Deserialize;
@@ -109,6 +112,17 @@ impl ClusterRead for Session {
                 .await?,
         );
         Ok(all)
+    }
+
+    async fn deployment(&self, workload: &Workload) -> ApiResult<Option<Deployment>> {
+        let named = Collection::new("apps/v1", "deployments", Some(&workload.namespace))
+            .with_field("metadata.name", Some(&workload.name));
+        Ok(self.requests.list(&named, Deployment::of).await?.pop())
+    }
+
+    async fn services(&self, namespace: &str) -> ApiResult<Vec<Service>> {
+        let services = Collection::new("v1", "services", Some(namespace));
+        self.requests.list(&services, Service::of).await
     }
 
     async fn wanted_pods(&self, workload: &Workload) -> ApiResult<Option<u32>> {

@@ -214,6 +214,23 @@ impl Requests {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
+        self.write_as(content_type, method, path, body).await
+    }
+
+    /// Sends a strategic merge patch, which can change one element of a list.
+    pub async fn patch_strategically(&self, path: &str, patch: &Value) -> ApiResult<String> {
+        let content_type = "application/strategic-merge-patch+json";
+        self.write_as(content_type, Method::PATCH, path, patch)
+            .await
+    }
+
+    async fn write_as(
+        &self,
+        content_type: &str,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> ApiResult<String> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let manager = if method == Method::DELETE {
             String::new()

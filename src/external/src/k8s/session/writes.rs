@@ -5,7 +5,10 @@ use axum::http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pooldeck_cluster::{
     api::{ApiError, ApiResult, ClusterWrite, NodeChange, PodTest, TestResult, Write},
-    objects::{ConfigMap, Owner, PodRef},
+    objects::{
+        ConfigMap, Owner, PodRef, Release,
+        release::{RELEASED_ANNOTATION, TEMPLATE_HASH_LABEL},
+    },
 };
 use pooldeck_model::cluster::scheduling::Workload;
 use serde_json::{Value, json};
@@ -68,7 +71,16 @@ impl ClusterWrite for Session {
                 options["gracePeriodSeconds"] = 0.into();
                 self.delete(&pod_path(pod), options).await?;
             }
-            Write::RemoveFinalizers(pod) => self.remove_finalizers(pod).await?,
+            Write::RemoveFinalizers(pod) => {
+                self.patch_metadata(pod, json!({"finalizers": null}))
+                    .await?;
+            }
+            Write::ReleasePod(pod, release) => {
+                self.patch_metadata(pod, release_patch(release)).await?;
+            }
+            Write::RestorePod(pod, release) => {
+                self.patch_metadata(pod, restore_patch(release)).await?;
+            }
 
             Write::WakeController(workload) => self.wake(workload).await?,
             Write::CreateJob {
@@ -151,10 +163,16 @@ impl Session {
         Ok(stored.metadata.resource_version)
     }
 
-    /// The UID cannot be changed, so it acts as a precondition. If it differs, the patch is invalid.
-    async fn remove_finalizers(&self, pod: &PodRef) -> ApiResult<()> {
-        let patch = json!({"metadata": {"uid": pod.uid, "finalizers": null}});
-        let result = self.send(Method::PATCH, &pod_path(pod), &patch).await;
+    /// Patches a pod's metadata. The UID cannot be changed, so it acts as a precondition. If it differs,
+    /// the patch is invalid.
+    async fn patch_metadata(&self, pod: &PodRef, mut metadata: Value) -> ApiResult<()> {
+        metadata["uid"] = pod.uid.as_str().into();
+        let (path, patch) = (pod_path(pod), json!({"metadata": metadata}));
+        let result = self
+            .requests
+            .patch_strategically(&path, &patch)
+            .await
+            .map(drop);
         if !matches!(result, Err(ApiError::Refused(_))) {
             return result;
         }
@@ -290,6 +308,29 @@ impl Session {
 
 pub(super) fn pod_path(pod: &PodRef) -> String {
     Collection::new("v1", "pods", Some(&pod.namespace)).object(&pod.name)
+}
+
+/// Returns the strategic merge patch of a pod's metadata that releases it from its ReplicaSet.
+pub(in crate::k8s) fn release_patch(release: &Release) -> Value {
+    json!({
+        "labels": {TEMPLATE_HASH_LABEL: null},
+        "annotations": {RELEASED_ANNOTATION: release.template_hash},
+        "ownerReferences": [{
+            "apiVersion": "apps/v1",
+            "kind": "Deployment",
+            "name": release.deployment,
+            "uid": release.deployment_uid,
+        }],
+    })
+}
+
+/// Returns the patch that reverses [`release_patch`].
+fn restore_patch(release: &Release) -> Value {
+    json!({
+        "labels": {TEMPLATE_HASH_LABEL: release.template_hash},
+        "annotations": {RELEASED_ANNOTATION: null},
+        "ownerReferences": [{"$patch": "delete", "uid": release.deployment_uid}],
+    })
 }
 
 /// Returns the `DeleteOptions` that protect a later object with the same name.

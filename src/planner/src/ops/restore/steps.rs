@@ -237,7 +237,9 @@ impl Restoration<'_> {
         let workers = self.pool.with_role(Role::Worker).map(|(name, _)| name);
         let exempt =
             workers.filter(|name| self.joined_later(name) || !self.context.can_change(name));
-        env::verify(self.pool, exempt.chain(self.awaiting_cleanup()))
+        let mut variables = env::verify(self.pool, exempt.chain(self.awaiting_cleanup()));
+        variables.extend(env([("RESTORED", "1".to_owned())]));
+        variables
     }
 
     /// Connects the nodes and the cluster's own pods to the restored control planes.

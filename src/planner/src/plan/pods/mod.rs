@@ -1,16 +1,18 @@
 //! Predicts the impact of a drain on pods.
 //!
-//! Each workload gets one [`WorkloadImpact`], which answers five questions:
+//! Each workload gets one [`WorkloadImpact`], which answers six questions:
 //!
 //! 1. Can its pods be evicted? The watch reports the budgets that forbid it.
 //! 2. Are they recreated, and
 //! 3. are the new pods admitted? The captain asks the API server (`replacement`).
 //! 4. Are they scheduled (`rescheduling`), and can they start (`replacement`)?
 //! 5. Does their data follow (`data`)?
+//! 6. Does the workload keep a Ready pod meanwhile (`availability`)?
 //!
 //! Every answer other than yes is a [`Concern`], and the worst concern is the workload's verdict.
 //! Anything that could not be inspected is reported as unknown, never as safe.
 
+mod availability;
 mod capacity;
 mod data;
 mod load;
@@ -248,6 +250,14 @@ impl PodImpact {
             .filter(|impact| impact.result().ends_pods() && !impact.workload.is_bare_pod())
     }
 
+    /// Returns the workloads that have no Ready pod until the drained servers return.
+    pub fn down_until_return(&self) -> impl Iterator<Item = &Workload> {
+        let down = self.workloads().iter().filter(|impact| {
+            impact.has_no_other_replica && impact.pods_with(WorkloadResult::Waits) == impact.pods
+        });
+        down.map(|impact| &impact.workload)
+    }
+
     /// Returns the workloads about which the API server has not been asked.
     pub fn unchecked(&self) -> BTreeSet<&Workload> {
         self.workloads()
@@ -341,7 +351,7 @@ impl PodImpact {
         if !new.is_empty() {
             found.push(format!("would be unschedulable: {}", list(&new, 3)));
         } else if self.pending_pods() > old.pending_pods()
-            && let Some(text) = self.unschedulable()
+            && let Some(text) = self.unschedulable().or_else(|| self.waiting())
         {
             found.push(format!("would not fit: {text}"));
         }
@@ -387,15 +397,37 @@ impl PodImpact {
         lines
     }
 
+    /// Describes the evicted pods that find no other node, but have no data that ties them to theirs.
+    pub fn waiting(&self) -> Option<String> {
+        let rescheduling = self.rescheduling.as_ref().filter(|_| self.temporary)?;
+        let reported: u32 = self
+            .workloads()
+            .iter()
+            .map(|impact| {
+                let tied = impact.data.get(&DataFate::Waits).copied().unwrap_or(0);
+                tied + impact.pods_with(WorkloadResult::Unschedulable)
+            })
+            .sum();
+
+        let subject = match rescheduling.pending.saturating_sub(reported) {
+            0 => return None,
+            1 => "1 pod is Pending until its server returns".to_owned(),
+            pods => format!("{pods} pods are Pending until their server returns"),
+        };
+        Some(subject + rescheduling.capacity_bound())
+    }
+
     /// Describes the evicted pods that fit on no node, other than those that wait for their server.
     pub fn unschedulable(&self) -> Option<String> {
         let rescheduling = self.rescheduling.as_ref()?;
-        let waiting: u32 = self
-            .workloads()
-            .iter()
-            .map(|impact| impact.pods_with(WorkloadResult::Waits))
-            .sum();
-        let pending = rescheduling.pending.saturating_sub(waiting);
+        let pending = if self.temporary {
+            let workloads = self.workloads().iter();
+            workloads
+                .map(|impact| impact.pods_with(WorkloadResult::Unschedulable))
+                .sum()
+        } else {
+            rescheduling.pending
+        };
         if pending == 0 {
             return None;
         }
@@ -459,7 +491,8 @@ impl PodImpact {
             ));
         }
 
-        if !losses.is_empty() || self.pending_pods() > 0 {
+        // A wait that ends when its server returns is no loss.
+        if !self.temporary && self.pending_pods() > 0 {
             return Some("some pods will be unavailable".to_owned());
         }
         None
@@ -510,6 +543,9 @@ pub(crate) fn unknown(
             "cannot list ReplicaSets or Jobs; their pods with local data may block the drain"
                 .to_owned(),
         );
+    }
+    if cluster.services_unknown {
+        lines.push("cannot list Services or webhooks; one may lose its last endpoint".to_owned());
     }
     if !cluster.omissions.is_empty() {
         lines.push(format!(

@@ -151,6 +151,8 @@ impl<'a> EvictedPods<'a> {
             ReplacementProblem::LimitedRetries { retries, .. } => {
                 return self.judge_job(pods, *retries);
             }
+            // This matters only for a workload's last Ready pod. See `availability`.
+            ReplacementProblem::CannotReplaceFirst(_) => return None,
             ReplacementProblem::EvictionRefused(_) if !self.is_drained() => return None,
             ReplacementProblem::EvictionRefused(reason) => {
                 (WorkloadResult::Blocked, &format!("blocked: {reason}"))

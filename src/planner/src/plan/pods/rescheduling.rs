@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ActualPods, AffectedPod, Concern, DataFate, PoolLoad, WorkloadImpact, WorkloadResult,
-    replacement::EvictedPods,
+    availability::Availability, replacement::EvictedPods,
 };
 use crate::plan::scheduler::{Cluster, Forecast, NodeFate};
 
@@ -25,6 +25,9 @@ pub struct Rescheduling {
     pub pending: u32,
     /// Worst first.
     pub workloads: Vec<WorkloadImpact>,
+    /// Describes the Services that lose their last endpoint because a DaemonSet provides it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_services: Vec<String>,
     pub before: PoolLoad,
     /// With several batches, the load during the worst one.
     pub after: PoolLoad,
@@ -79,10 +82,15 @@ impl Rescheduling {
             .collect();
         let mut workloads = evicted_workloads(status, &batches, fate)?;
         let replicas = scheduled(status, |_, _| true);
+        let availability = Availability::new(&cluster, pool.patching.replace_first);
         for names in &batches {
             let forecast = cluster.drain(names, fate);
             result.pending += forecast.min_pending;
 
+            if fate != NodeFate::Failed {
+                let lost = availability.assess(names, &forecast, &mut workloads);
+                result.lost_services.extend(lost);
+            }
             if fate == NodeFate::Deleted {
                 for (id, pods) in held_by_spread(&cluster, names, &forecast) {
                     workloads
@@ -96,10 +104,9 @@ impl Rescheduling {
                 let template = &status.templates[*id];
                 let impact = workloads.entry(&template.workload).or_default();
                 impact.add(prediction);
-                // A built-in controller recreates such a pod at once, so that the drain cannot end.
-                impact.returns_with_node |= fate == NodeFate::Cordoned
-                    && template.pinned
-                    && !template.workload.has_built_in_controller();
+                // A built-in controller recreates a pod with a `nodeName` at once, so that the drain cannot end.
+                let is_recreated = template.pinned && template.workload.has_built_in_controller();
+                impact.returns_with_node |= fate == NodeFate::Cordoned && !is_recreated;
                 result.pods += prediction.pods;
 
                 // A failure is not an eviction, so no budget could pace it.

@@ -25,15 +25,18 @@ pub enum WorkloadResult {
     Blocked,
     /// Something could not be checked or predicted.
     Uncertain,
-    /// The pods are tied to their server, and are down until it returns.
+    /// The pods find no other node, and are down until their server returns.
     Waits,
     /// The pods lose an `emptyDir` or other local data.
     LosesData,
+    /// The workload, or a Service of it, has no Ready pod until a replacement is Ready.
+    Interrupted,
     /// A shutdown's deadline leaves the pods less than their grace period.
     MayBeKilled,
     /// The pods fit in every simulated placement order, but that is no proof.
     Likely,
-    /// The pods are evicted, recreated, admitted and scheduled, and their data follows.
+    /// The pods are evicted, recreated, admitted and scheduled, and their data follows. The workload
+    /// keeps a Ready pod throughout.
     Reschedules,
 }
 
@@ -72,9 +75,11 @@ impl WorkloadResult {
             | Self::CannotStart
             | Self::Unschedulable
             | Self::LeavesData => WorkloadVerdict::Fails,
-            Self::Blocked | Self::Waits | Self::LosesData | Self::MayBeKilled => {
-                WorkloadVerdict::Warning
-            }
+            Self::Blocked
+            | Self::Waits
+            | Self::LosesData
+            | Self::Interrupted
+            | Self::MayBeKilled => WorkloadVerdict::Warning,
             Self::Uncertain => WorkloadVerdict::Unknown,
             Self::Likely => WorkloadVerdict::Likely,
             Self::Reschedules => WorkloadVerdict::Ok,
@@ -95,7 +100,10 @@ impl WorkloadResult {
 
     /// Returns whether the pods are certain to run on another node, with or without their data.
     pub const fn moves_pods(self) -> bool {
-        matches!(self, Self::LeavesData | Self::LosesData | Self::Reschedules)
+        matches!(
+            self,
+            Self::LeavesData | Self::LosesData | Self::Interrupted | Self::Reschedules
+        )
     }
 }
 
@@ -128,6 +136,7 @@ impl Concern {
             WorkloadResult::LeavesData
             | WorkloadResult::Blocked
             | WorkloadResult::LosesData
+            | WorkloadResult::Interrupted
             | WorkloadResult::Reschedules => return reason.clone(),
         };
 

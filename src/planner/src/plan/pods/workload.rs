@@ -55,9 +55,21 @@ pub struct WorkloadImpact {
     /// The API server has not been asked about the replacements.
     #[serde(skip_serializing_if = "is_default")]
     pub is_unchecked: bool,
-    /// The pods were created with the name of a node that returns after the drain.
+    /// The pods that find no other node can start on theirs, which returns after the drain.
     #[serde(skip_serializing_if = "is_default")]
     pub returns_with_node: bool,
+    /// One batch has all of its Ready pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_no_other_replica: bool,
+    /// The replacement of its last Ready pod starts before that pod is evicted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_replaced_first: bool,
+    /// That is known to be impossible, so the workload is down until its new pod is Ready.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_interrupted: bool,
+    /// An admission webhook that fails closed is down without its pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub serves_webhook: bool,
     /// The names of its Jobs that fail.
     #[serde(skip_serializing_if = "is_default")]
     pub failing_jobs: BTreeSet<String>,
@@ -237,7 +249,8 @@ impl WorkloadImpact {
         if self.stops_in_place {
             return 0;
         }
-        self.pods - self.pods_where(|result| result != WorkloadResult::LosesData)
+        let keeps_moving = [WorkloadResult::LosesData, WorkloadResult::Interrupted];
+        self.pods - self.pods_where(|result| !keeps_moving.contains(&result))
     }
 
     /// Returns whether some of the pods' data is deleted or stays behind.
@@ -266,7 +279,7 @@ impl WorkloadImpact {
     /// Describes every effect, such as `reschedules; loses ephemeral data`.
     pub fn describe(&self) -> String {
         let mut effects = Vec::new();
-        if self.rescheduled() == self.pods {
+        if self.rescheduled() == self.pods && self.pods_with(WorkloadResult::Interrupted) == 0 {
             effects.push(self.describe_move());
         }
 
@@ -275,7 +288,11 @@ impl WorkloadImpact {
         concerns.dedup_by(|next, previous| {
             [next.result, previous.result] == [WorkloadResult::Uncertain; 2]
         });
-        effects.extend(concerns.iter().map(|concern| concern.describe(self.pods)));
+        effects.extend(
+            concerns
+                .iter()
+                .map(|concern| self.describe_concern(concern)),
+        );
 
         let is_missing_pods = self.unschedulable > 0 || self.result().ends_pods();
         let is_blocked = !self.budget_concerns().is_empty();
@@ -288,8 +305,19 @@ impl WorkloadImpact {
         effects.join("; ")
     }
 
+    fn describe_concern(&self, concern: &Concern) -> String {
+        if concern.result == WorkloadResult::Waits && !self.has_no_other_replica {
+            return format!(
+                "fewer replicas until its server returns: {}",
+                concern.reason
+            );
+        }
+        concern.describe(self.pods)
+    }
+
     fn describe_move(&self) -> String {
         match &self.paced_by {
+            _ if self.is_replaced_first => "reschedules; its new pod starts first".to_owned(),
             Some(budget) => format!("reschedules gradually (PDB {budget})"),
             None if self.held_by_spread > 0 => {
                 "reschedules once the node is deleted (topology spread)".to_owned()

@@ -20,7 +20,7 @@ use crate::plan::{
     command::CommandLine,
     draft::Draft,
     format,
-    pods::PodImpact,
+    pods::{PodImpact, WorkloadImpact},
     procedures::passing,
     script::{
         RunEnv,
@@ -203,6 +203,7 @@ pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunE
 
     let mut variables = pool_env(pool, plan);
     variables.extend(env::env([("BATCH", env::space_separated(batch))]));
+    variables.extend(availability_env(pool, &plan.summary.pods));
     if removes {
         let gate_timeout = pool.patching.gate_timeout.as_secs();
         variables.extend(env::env([
@@ -211,6 +212,22 @@ pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunE
         ]));
     }
     variables
+}
+
+/// Returns what the preview has said about the workloads that lose their last Ready pod.
+fn availability_env(pool: &Pool, pods: &PodImpact) -> Env {
+    let keys = |is_listed: fn(&WorkloadImpact) -> bool| {
+        let listed = pods.workloads().iter().filter(|impact| is_listed(impact));
+        env::space_separated(listed.map(|impact| impact.workload.key()))
+    };
+    let replaces_first = u8::from(pool.patching.replace_first);
+
+    env::env([
+        ("REPLACE_FIRST", replaces_first.to_string()),
+        ("REPLACED_FIRST", keys(|impact| impact.is_replaced_first)),
+        ("INTERRUPTED", keys(|impact| impact.is_interrupted)),
+        ("WEBHOOK_BACKENDS", keys(|impact| impact.serves_webhook)),
+    ])
 }
 
 /// Returns `server` and the servers that are cordoned at the same time.

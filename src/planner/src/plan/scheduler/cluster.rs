@@ -211,6 +211,13 @@ impl<'a> Cluster<'a> {
         forecast
     }
 
+    /// Predicts where the replacements of the pods on the cordoned `nodes` go while those pods still run.
+    pub fn replace_first(&self, nodes: &[&str]) -> Forecast {
+        let mut drain = Drain::new(self, nodes, NodeFate::Cordoned);
+        drain.pods_stay = true;
+        drain.forecast()
+    }
+
     /// Like [`Self::drain`], but runs no trial placements, so nothing is reported as likely.
     pub fn drain_bounds(&self, nodes: &[&str], fate: NodeFate) -> Forecast {
         Drain::new(self, nodes, fate).forecast()

@@ -57,6 +57,8 @@ pub(super) struct Drain<'c, 'a> {
     /// By node.
     pub drained: Vec<bool>,
     pub fate: NodeFate,
+    /// The evicted pods keep running until their replacements are Ready.
+    pub pods_stay: bool,
     pub queue: BTreeMap<TemplateId, Queued>,
     /// By node.
     pub arrivals: Vec<Arrivals>,
@@ -105,6 +107,7 @@ impl<'c, 'a> Drain<'c, 'a> {
             cluster,
             drained,
             fate,
+            pods_stay: false,
             queue: BTreeMap::new(),
             arrivals: Vec::new(),
             placeable: 0,
@@ -157,7 +160,7 @@ impl<'c, 'a> Drain<'c, 'a> {
     /// `preemptor` is the priority of a pod that may preempt others.
     pub fn presence(&self, id: TemplateId, node: NodeId, preemptor: Option<i32>) -> Presence {
         let spec = self.cluster.templates[id].spec;
-        let is_evicted = self.drained[node] && spec.is_evictable();
+        let is_evicted = self.drained[node] && spec.is_evictable() && !self.pods_stay;
         // A scale-up counts on the DaemonSet pods; a drain must not.
         let is_contested =
             self.cluster.nodes[node].contested.contains(&id) && self.drained.contains(&true);

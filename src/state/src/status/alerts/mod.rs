@@ -89,6 +89,7 @@ pub enum AlertKind {
     PatchOverdue,
     SkippedMembers,
     Gate,
+    ReleasedPod,
     MemoryOveruse,
     BelowDesired,
     AboveQuota,
@@ -175,6 +176,7 @@ impl AlertKind {
             | Self::PatchOverdue
             | Self::SkippedMembers
             | Self::Gate
+            | Self::ReleasedPod
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::AboveQuota

@@ -13,7 +13,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{Request, Resize},
-    plan::{pods::PendingCauses, procedures::control_planes},
+    plan::{format::list, pods::PendingCauses, procedures::control_planes},
 };
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -74,6 +74,10 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             let message = key.message.clone();
             alerts.push(alert(pool, AlertKind::SigningKey, message, &key.remedy));
         }
+    }
+
+    if request.is_none() || snapshot.stopped().is_some() {
+        alerts.extend(released_pod(snapshot, pool));
     }
 
     // These operations pass through placements that the operator did not ask for.
@@ -419,6 +423,25 @@ fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     );
     let hint = hint!("run {}", suggest!("pool set-sources", "{}", pool.name));
     Some(alert(pool, AlertKind::Sources, message, &hint))
+}
+
+/// Reports a pod that a drain has released from its ReplicaSet, while no drain continues with it.
+fn released_pod(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let released = &snapshot
+        .observed
+        .reachable_cluster(&pool.name)?
+        .released_pods;
+    let (path, template_hash) = released.first_key_value()?;
+    let (namespace, name) = path.split_once('/')?;
+
+    let message = format!(
+        "no rollout updates {}, which an unfinished drain has released from its ReplicaSet",
+        list(released.keys(), 3)
+    );
+    let label = format!("pod-template-hash={template_hash}");
+    let command = shell!("kubectl -n {} label pod {} {}", namespace, name, label);
+    let hint = format!("resume or cancel the run, or else run {command}");
+    Some(alert(pool, AlertKind::ReleasedPod, message, hint))
 }
 
 /// Reports a gate that can never open, which would block the next drain.
