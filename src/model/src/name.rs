@@ -171,6 +171,17 @@ impl fmt::Display for RemoteName {
 }
 
 impl ServerName {
+    /// Returns the name of a node in any cluster, or `None` if Kubernetes would reject it.
+    ///
+    /// Unlike DNS, Kubernetes does not limit the length of each label, so the name may not parse again.
+    pub fn of_node(name: &str) -> Option<Self> {
+        let allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b"-.".contains(&c);
+        let is_valid = name.len() <= MAX_DNS_NAME_LEN
+            && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.bytes().all(allowed);
+        is_valid.then(|| Self(name.to_owned()))
+    }
+
     /// Derives the node name from an inventory name, such as `web-01` from `Web_01`.
     ///
     /// The result has at most 63 characters, because the kubelet copies it to the

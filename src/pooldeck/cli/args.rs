@@ -287,12 +287,13 @@ pub enum FleetCommand {
     /// For the usage of pods by namespace or label, see `pooldeck pool usage`.
     #[command(arg = flags::output(), after_help = example("top --pool web --range 24h"))]
     Top(TopArgs),
-    /// Predict what happens to each pool if servers or zones fail
+    /// Predict a failure of servers or zones, or a drain in any cluster
     ///
-    /// Shows whether etcd keeps quorum, which workloads become unschedulable or lose local data, and
-    /// whether the spares suffice. Changes nothing.
+    /// For a failure, shows whether etcd keeps quorum, which workloads become unschedulable or lose local
+    /// data, and whether the spares suffice. `--remove` and `--reboot` preview the drain of a node in any
+    /// Kubernetes cluster, and need no inventory or store. Changes nothing.
     #[command(args = [flags::output(), flags::verbose()], after_help = example("what-if --zone r1"))]
-    WhatIf(pooldeck_state::status::what_if::Failure),
+    WhatIf(super::what_if::WhatIfArgs),
     /// List the certificates, keys, tokens and releases that expire
     ///
     /// Each raises an alert when its notice period begins.

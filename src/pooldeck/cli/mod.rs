@@ -59,6 +59,7 @@ mod token;
 mod top;
 mod vm;
 mod what_if;
+mod what_if_drain;
 pub mod wrong_fleet;
 
 pub use self::{
@@ -95,7 +96,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Store(command) => store::dispatch(ctx, command),
         FleetCommand::Status { check } => status::status(ctx, *check),
         FleetCommand::Top(args) => top::top(ctx, args),
-        FleetCommand::WhatIf(failure) => what_if::what_if(ctx, failure),
+        FleetCommand::WhatIf(args) => what_if::what_if(ctx, args),
         FleetCommand::Timeline(args) => timeline::timeline(ctx, args),
         FleetCommand::Deadlines => deadlines::list(ctx),
         FleetCommand::Doctor => doctor::doctor(ctx),

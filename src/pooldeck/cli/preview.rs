@@ -7,7 +7,7 @@ use pooldeck_planner::{
 use pooldeck_state::status::{
     Health,
     format::count,
-    review::{Change, PlanReview},
+    review::{Change, Finding, PlanReview},
     workloads::WorkloadTable,
 };
 
@@ -79,13 +79,7 @@ fn body(
     let note = |text: &str| item(style, Tone::Dim, "", text);
 
     // These are shown even for an empty plan, because they may explain why it is empty.
-    for risk in &review.risks {
-        let symbol = match risk.health {
-            Health::Down => "✕",
-            other => other.symbol(),
-        };
-        lines.extend(item(style, Tone::Health(risk.health), symbol, &risk.text));
-    }
+    lines.extend(risks(&review.risks, style));
     if let Some(reason) = &summary.cannot_shrink {
         lines.push(vec![(Tone::Plain, reason.to_string())]);
     }
@@ -153,6 +147,19 @@ fn body(
         }
     }
 
+    lines
+}
+
+/// Renders each risk beside its symbol.
+pub fn risks(risks: &[Finding], style: OutputStyle) -> Vec<StyledLine> {
+    let mut lines = Vec::new();
+    for risk in risks {
+        let symbol = match risk.health {
+            Health::Down => "✕",
+            other => other.symbol(),
+        };
+        lines.extend(item(style, Tone::Health(risk.health), symbol, &risk.text));
+    }
     lines
 }
 

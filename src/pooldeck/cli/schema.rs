@@ -14,9 +14,9 @@ use super::{
 use crate::json::{
     AccessPreviewJson, AddonJson, AddonListJson, AlertListJson, ApplyJson, BackupListJson,
     CandidateListJson, CapacityWeekJson, DeadlineListJson, DiffJson, DoctorJson, ErrorsJson,
-    FleetRunsJson, InventoryJson, MessageJson, NewTokenJson, NotifyTestJson, OperationJson,
-    PlanJson, PoolDetailJson, PoolListJson, PoolUsageJson, PowerJson, RunDetailJson, RunListJson,
-    RunLogsJson, ServerAddJson, ServerCheckJson, ServerDetailJson, ServerListJson,
+    FleetRunsJson, InventoryJson, MessageJson, NewTokenJson, NodePreviewJson, NotifyTestJson,
+    OperationJson, PlanJson, PoolDetailJson, PoolListJson, PoolUsageJson, PowerJson, RunDetailJson,
+    RunListJson, RunLogsJson, ServerAddJson, ServerCheckJson, ServerDetailJson, ServerListJson,
     SettingsPreviewJson, SourceListJson, StatusJson, TimelineJson, TokenListJson, UsageReportJson,
     UsageTotalsJson, VmChangeJson, VmListJson, WhatIfJson,
 };
@@ -60,6 +60,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<FleetSettings>(),
         generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<WhatIfJson>(),
+        generator.subschema_for::<NodePreviewJson>(),
         generator.subschema_for::<DeadlineListJson>(),
         generator.subschema_for::<PlanJson>(),
         generator.subschema_for::<OperationJson>(),

@@ -1,5 +1,6 @@
 //! `pooldeck what-if`: predicts the effect of failed servers or zones on each pool.
 
+use clap::{ArgGroup, Args};
 use pooldeck_client::{MAX_FACTS_AGE, stale_workloads};
 use pooldeck_state::status::{
     Health,
@@ -10,10 +11,27 @@ use pooldeck_state::status::{
 use super::{
     CliContext, CliExit, CliResult, operation, preview, session,
     style::{OutputStyle, StyledLine, Tone},
+    what_if_drain::{self, DrainArgs},
 };
 use crate::json::WhatIfJson;
 
-pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("event").args(["zones", "servers", "remove", "reboot"]).required(true).multiple(true))]
+pub struct WhatIfArgs {
+    #[command(flatten)]
+    failure: Failure,
+    #[command(flatten)]
+    drain: DrainArgs,
+}
+
+pub fn what_if(ctx: &mut CliContext<'_>, args: &WhatIfArgs) -> CliResult {
+    match args.drain.target() {
+        Some((node, purpose)) => what_if_drain::preview(ctx, &args.drain, node, purpose),
+        None => predict_failure(ctx, &args.failure),
+    }
+}
+
+fn predict_failure(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
     let mut status = session::status(ctx)?;
     let opened = session::open(ctx)?;
 

@@ -12,6 +12,7 @@ mod deadline;
 mod declarative;
 mod health;
 mod inventory;
+mod node_preview;
 mod notify;
 mod plan;
 mod pool;
@@ -38,6 +39,7 @@ pub use self::{
     declarative::{AppliedChangeJson, ApplyJson, DiffJson, SettingsPreviewJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson, ServerAddJson},
+    node_preview::NodePreviewJson,
     notify::{NotifyTestJson, ReceiverJson},
     plan::PlanJson,
     pool::{BackupListJson, PoolDetailJson, PoolListJson},

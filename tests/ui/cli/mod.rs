@@ -33,6 +33,7 @@ mod streams;
 mod support;
 mod support_bundle;
 mod vms;
+mod what_if_drain;
 
 use pooldeck_model::ServerName;
 

@@ -3,7 +3,8 @@
 //! [`watch`] follows nodes, pods and the other kinds that planning needs, and caches a small summary
 //! of each object. Add-ons, webhooks, aggregated APIs, leases and usage are polled. [`snapshot`]
 //! combines the summaries into a [`ClusterStatus`]. On request, [`replacements`] makes dry runs for
-//! the workloads of a drain.
+//! the workloads of a drain. [`unmanaged`] uses both to preview a cluster that is not a pool, or a
+//! [`recording`] of one.
 //!
 //! The definitions of a workload, a healthy pod, local data and a budget are those of the drain, in
 //! [`pooldeck_cluster::objects`].
@@ -19,6 +20,7 @@ mod claims;
 mod constraints;
 mod leaders;
 mod limits;
+mod lists;
 mod log_delivery;
 mod node_data;
 mod object_filter;
@@ -27,6 +29,7 @@ mod oversized;
 mod owners;
 mod pdb;
 mod pods;
+pub mod recording;
 pub mod replacements;
 mod requests;
 mod serving_requests;
@@ -36,6 +39,7 @@ mod system_pods;
 mod templates;
 #[cfg(test)]
 mod test_client;
+pub mod unmanaged;
 mod usage;
 mod volume_usage;
 mod volumes;

@@ -27,8 +27,9 @@ use pooldeck_cluster::{
     objects::{Budget, Owner},
 };
 use pooldeck_model::{
-    ClusterStatus, NodeStatus, Pool, Script, Server, cluster::omission::Omission,
-    pool::endpoint::API_PORT,
+    ClusterStatus, NodeStatus, Pool, Script, Server,
+    cluster::omission::Omission,
+    pool::{endpoint::API_PORT, patching::PatchingSettings},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::de::DeserializeOwned;
@@ -36,6 +37,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::{
     ClusterApi, SessionError, WatchError, addons, backends, claims, limits,
+    lists::Lists,
     origin::{self, Watched},
     owners::{CachedOwners, summarize_owner},
     pods,
@@ -229,19 +231,63 @@ pub async fn stream_snapshots(
     requests: &mut CheckRequests,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> WatchError {
+    let mut on_update = |status, _: &Lists| on_update(status);
+    let purpose = Purpose::Pool(pool);
+    follow(client, purpose, is_connected, requests, &mut on_update).await
+}
+
+/// What a watch is for.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
+    /// The captain's view of a pool, including its health and usage.
+    Pool(&'a Pool),
+    /// A single preview. Nothing is polled, and no snapshot is published while a list is running. A failed
+    /// list of nodes or pods ends the watch.
+    Preview(&'a PatchingSettings),
+}
+
+impl<'a> Purpose<'a> {
+    const fn settings(self) -> &'a PatchingSettings {
+        match self {
+            Self::Pool(pool) => &pool.patching,
+            Self::Preview(settings) => settings,
+        }
+    }
+}
+
+/// Like [`stream_snapshots`], for any purpose.
+#[expect(
+    clippy::too_many_lines,
+    reason = "one branch for each source of events"
+)]
+pub(super) async fn follow(
+    client: Client,
+    purpose: Purpose<'_>,
+    is_connected: impl Fn() -> bool,
+    requests: &mut CheckRequests,
+    on_update: &mut (dyn FnMut(ClusterStatus, &Lists) + Send),
+) -> WatchError {
     let (watch_client, violation) = limits::for_watches(client.clone());
     let client = limits::for_polls(client);
     let mut caches = Caches::new();
 
     let mut events = Events::new(watch_client);
 
-    let mut addon_polls = addons::poll(client.clone());
+    let mut addon_polls = stream::pending().boxed();
     let mut addons = None;
-    let mut usage_polls = usage::poll(&client, pool);
+    let mut usage_polls = stream::pending().boxed();
     let mut usage_poll = None;
-    // Without this result, the first snapshot would show the pool's health as unknown.
-    let mut backends = backends::observe(&client).await;
-    let mut backend_polls = backends::poll(client.clone());
+    let mut backend_polls = stream::pending().boxed();
+    let mut backends = None;
+    if let Purpose::Pool(pool) = purpose {
+        addon_polls = addons::poll(client.clone());
+        usage_polls = usage::poll(&client, pool);
+        // Without this result, the first snapshot would show the pool's health as unknown.
+        backends = backends::observe(&client).await;
+        backend_polls = backends::poll(client.clone());
+    } else {
+        events.warnings = stream::pending().boxed();
+    }
 
     let mut checker = Checker::new(client.clone());
 
@@ -327,7 +373,18 @@ pub async fn stream_snapshots(
             return WatchError::OverLimit(reason);
         }
 
-        if !caches.owners().are_listed() && state.started.elapsed() < OWNERS_TIMEOUT {
+        let awaits_lists = match purpose {
+            Purpose::Pool(_) => {
+                !caches.owners().are_listed() && state.started.elapsed() < OWNERS_TIMEOUT
+            }
+            Purpose::Preview(_) => {
+                if let Some(reason) = state.lists.fatal_error() {
+                    return WatchError::Unreachable(reason);
+                }
+                state.lists.is_any_running() && state.started.elapsed() < LIST_TIMEOUT
+            }
+        };
+        if awaits_lists {
             continue;
         }
         let is_due = state.changed && state.may_publish;
@@ -343,7 +400,7 @@ pub async fn stream_snapshots(
             continue;
         }
 
-        let mut status = caches.status(objects, pool, state.observed_at);
+        let mut status = caches.status(objects, purpose.settings(), state.observed_at);
         status.replacements = checker.queue.results();
         status.addons.clone_from(&addons);
         if let Some(backends) = &backends {
@@ -361,7 +418,7 @@ pub async fn stream_snapshots(
             // The next event or tick builds a smaller one.
             continue;
         }
-        on_update(status);
+        on_update(status, &state.lists);
         state.changed = false;
         state.may_publish = false;
     }
@@ -527,13 +584,13 @@ impl Caches {
     fn status(
         &self,
         objects: snapshot::CachedObjects<'_>,
-        pool: &Pool,
+        settings: &PatchingSettings,
         observed_at: Timestamp,
     ) -> ClusterStatus {
         ClusterStatus {
             owners_unknown: !self.owners().are_listed(),
             omissions: self.omissions(),
-            ..snapshot::build_status(objects, Some(&self.warnings), &pool.patching, observed_at)
+            ..snapshot::build_status(objects, Some(&self.warnings), settings, observed_at)
         }
     }
 
@@ -599,6 +656,7 @@ struct WatchState {
     started: Instant,
     /// The reason to report if the watch times out.
     last_error: String,
+    lists: Lists,
 }
 
 impl WatchState {
@@ -610,16 +668,18 @@ impl WatchState {
             last_response: Instant::now(),
             started: Instant::now(),
             last_error: "no response".to_owned(),
+            lists: Lists::default(),
         }
     }
 
     /// Records the next item of a watch. An event is passed to `update_cache`, which returns whether
     /// the cache has changed.
-    fn apply<K>(
+    fn apply<K: Resource<DynamicType = ()>>(
         &mut self,
         event: WatchResult<Option<watcher::Event<K>>>,
         update_cache: impl FnOnce(watcher::Event<K>) -> bool,
     ) {
+        self.lists.record(&event);
         match event {
             // The watcher emits `Init` before each attempt to list, even if the API is down.
             Ok(Some(watcher::Event::Init)) => {
@@ -636,7 +696,7 @@ impl WatchState {
 
     /// Like [`Self::apply`], for a kind that a snapshot can do without. If it cannot be listed, its
     /// cache becomes unknown instead of going stale.
-    fn apply_optional<K: Watched, T: PartialEq + Debug>(
+    fn apply_optional<K: Watched<DynamicType = ()>, T: PartialEq + Debug>(
         &mut self,
         event: WatchResult<Option<watcher::Event<K>>>,
         cache: &mut WatchCache<T>,

@@ -50,6 +50,8 @@ pub enum ReplacementProblem {
     CannotStart(String),
     /// The result cannot be predicted, or the check failed.
     Uncertain(String),
+    /// The account may not make some requests of the check, such as `dry runs of evictions`.
+    NotPermitted(String),
 }
 
 impl ClusterStatus {

@@ -1,6 +1,9 @@
 //! What an operator reviews before confirming a plan: risks first, and each fact once.
 
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::BTreeMap,
+};
 
 use pooldeck_model::{Bytes, Pool, Role, cluster::pods::Resources};
 use pooldeck_planner::{
@@ -8,7 +11,7 @@ use pooldeck_planner::{
     plan::{
         MemberChange, Phase, Step, WarningKind,
         format::list,
-        pods::{Allocatable, WorkloadImpact, WorkloadResult},
+        pods::{Allocatable, NodePreview, PodImpact, WorkloadImpact, WorkloadResult},
     },
 };
 
@@ -28,10 +31,10 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn risk(plan: &Plan, health: Health, text: &str) -> Self {
+    fn risk(health: Health, text: &str) -> Self {
         Self {
             health,
-            text: sentence(plan, text),
+            text: text.to_owned(),
             details: Vec::new(),
         }
     }
@@ -144,7 +147,12 @@ impl PlanReview {
     pub fn new(plan: &Plan, timings: &StepTimings) -> Self {
         let summary = &plan.summary;
         let temporary = summary.pods.temporary && summary.before == summary.after;
-        let sentences = |texts: &[String]| texts.iter().map(|text| sentence(plan, text)).collect();
+        let sentences = |texts: &[String]| {
+            texts
+                .iter()
+                .map(|text| sentence(plan.pool.as_ref(), text))
+                .collect()
+        };
 
         let mut effects = summary.effects.clone();
         effects.extend(summary.allocatable.iter().flat_map(Allocatable::describe));
@@ -178,7 +186,7 @@ impl PlanReview {
 }
 
 /// Capitalizes `text`, unless it starts with the name of a server, pod or program.
-fn sentence(plan: &Plan, text: &str) -> String {
+fn sentence(pool: Option<&Pool>, text: &str) -> String {
     const PROGRAMS: [&str; 6] = [
         "containerd",
         "etcd",
@@ -189,10 +197,7 @@ fn sentence(plan: &Plan, text: &str) -> String {
     ];
 
     let word = text.split([' ', ':', ',']).next().unwrap_or_default();
-    let is_member = plan
-        .pool
-        .as_ref()
-        .is_some_and(|pool| pool.members.contains_key(word));
+    let is_member = pool.is_some_and(|pool| pool.members.contains_key(word));
 
     if is_member || word.contains('/') || PROGRAMS.contains(&word) {
         text.to_owned()
@@ -204,56 +209,78 @@ fn sentence(plan: &Plan, text: &str) -> String {
 /// Lists the risks of a plan, worst first. See [`PlanReview::risks`].
 fn risks(plan: &Plan) -> Vec<Finding> {
     let summary = &plan.summary;
-    let pods = &summary.pods;
 
-    let mut down = Vec::new();
-    let mut degraded = Vec::new();
+    let mut risks = Vec::new();
     for warning in &summary.warnings {
-        let message = warning.message.clone();
-        match warning.kind {
-            WarningKind::ServiceLoss | WarningKind::DataLoss => down.push(loses(&message)),
-            WarningKind::ForeignWorkload => down.push(message),
-            WarningKind::Disruption | WarningKind::Blocked => degraded.push(message),
-        }
+        let message = &warning.message;
+        risks.push(match warning.kind {
+            WarningKind::ServiceLoss | WarningKind::DataLoss => {
+                Finding::risk(Health::Down, &loses(message))
+            }
+            WarningKind::ForeignWorkload => Finding::risk(Health::Down, message),
+            WarningKind::Disruption | WarningKind::Blocked => {
+                Finding::risk(Health::Degraded, message)
+            }
+        });
     }
+    risks.extend(pod_risks(&summary.pods, named_losses(plan)));
 
-    for (result, loss) in named_losses(plan) {
-        if result.is_failure() {
-            down.push(loses(&loss));
-        } else {
-            degraded.push(loses(&loss));
-        }
-    }
-    degraded.extend(pods.blocked(NAMED_PODS));
-    degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
         && plan.falls_short()
     {
-        degraded.push(format!("less than requested: {}", near_match.text));
+        let text = format!("less than requested: {}", near_match.text);
+        risks.push(Finding::risk(Health::Degraded, &text));
     }
-    degraded.extend_from_slice(&summary.preview_cautions);
-    degraded.extend_from_slice(&summary.cautions);
+    for text in summary.preview_cautions.iter().chain(&summary.cautions) {
+        risks.push(Finding::risk(Health::Degraded, text));
+    }
+    arrange(risks, &summary.unknown, plan.pool.as_ref())
+}
 
-    let mut risks = Vec::new();
-    for text in &down {
-        risks.push(Finding::risk(plan, Health::Down, text));
+/// Lists the risks of a drain in a cluster that is not a pool, as in [`PlanReview::risks`].
+pub fn node_risks(preview: &NodePreview) -> Vec<Finding> {
+    let pods = &preview.pods;
+    let risks = pod_risks(pods, pods.lost_by_result(NAMED_PODS));
+    arrange(risks, &preview.unknown, None)
+}
+
+/// Adds what is `unknown` to `risks`, sorts them worst first and capitalizes them.
+fn arrange(mut risks: Vec<Finding>, unknown: &[String], pool: Option<&Pool>) -> Vec<Finding> {
+    for text in unknown {
+        risks.push(Finding::risk(Health::Unknown, text));
     }
-    risks.extend(pods_not_replaced(plan));
-    risks.extend(unschedulable_pods(plan));
-    risks.extend(refused_evictions(plan));
-    for text in &degraded {
-        risks.push(Finding::risk(plan, Health::Degraded, text));
-    }
-    risks.extend(uncertain_pods(plan));
-    for text in &summary.unknown {
-        risks.push(Finding::risk(plan, Health::Unknown, text));
+
+    risks.sort_by_key(|risk| Reverse(risk.health));
+    for risk in &mut risks {
+        risk.text = sentence(pool, &risk.text);
     }
     risks
 }
 
+/// Reports `losses`, and the other risks to the evicted pods.
+fn pod_risks(pods: &PodImpact, losses: Vec<(WorkloadResult, String)>) -> Vec<Finding> {
+    let mut risks = refused_evictions(pods);
+    for (result, loss) in losses {
+        let health = if result.is_failure() {
+            Health::Down
+        } else {
+            Health::Degraded
+        };
+        risks.push(Finding::risk(health, &loses(&loss)));
+    }
+    risks.extend(pods_not_replaced(pods));
+    risks.extend(unschedulable_pods(pods));
+
+    for text in pods.blocked(NAMED_PODS).iter().chain(&pods.lost_headroom()) {
+        risks.push(Finding::risk(Health::Degraded, text));
+    }
+    risks.extend(uncertain_pods(pods));
+    risks
+}
+
 /// Reports the workloads whose controller cannot replace their pods.
-fn pods_not_replaced(plan: &Plan) -> Option<Finding> {
-    let workloads: Vec<_> = plan.summary.pods.not_replaced().collect();
+fn pods_not_replaced(pods: &PodImpact) -> Option<Finding> {
+    let workloads: Vec<_> = pods.not_replaced().collect();
     let pods: u32 = workloads
         .iter()
         .map(|impact| impact.pods_where(WorkloadResult::ends_pods))
@@ -267,15 +294,14 @@ fn pods_not_replaced(plan: &Plan) -> Option<Finding> {
         "{} will not be replaced: {names}",
         format::count(pods as usize, "pod")
     );
-    let mut finding = Finding::risk(plan, Health::Down, &text);
+    let mut finding = Finding::risk(Health::Down, &text);
     finding.details = reasons(workloads, WorkloadResult::ends_pods);
     Some(finding)
 }
 
 /// Reports the evicted pods that will find no node.
-fn unschedulable_pods(plan: &Plan) -> Option<Finding> {
-    let pods = &plan.summary.pods;
-    let mut finding = Finding::risk(plan, Health::Down, &pods.unschedulable()?);
+fn unschedulable_pods(pods: &PodImpact) -> Option<Finding> {
+    let mut finding = Finding::risk(Health::Down, &pods.unschedulable()?);
     finding.details = reasons(pods.workloads(), |result| {
         result == WorkloadResult::Unschedulable
     });
@@ -283,20 +309,19 @@ fn unschedulable_pods(plan: &Plan) -> Option<Finding> {
 }
 
 /// Reports the evictions that something other than a PodDisruptionBudget refuses.
-fn refused_evictions(plan: &Plan) -> Vec<Finding> {
-    let workloads = plan.summary.pods.workloads().iter();
+fn refused_evictions(pods: &PodImpact) -> Vec<Finding> {
+    let workloads = pods.workloads().iter();
     let unprotected = workloads.filter(|impact| impact.blocked_by.is_empty());
     reasons(unprotected, |result| result == WorkloadResult::Blocked)
         .iter()
         .take(NAMED_PODS)
-        .map(|text| Finding::risk(plan, Health::Degraded, text))
+        .map(|text| Finding::risk(Health::Degraded, text))
         .collect()
 }
 
 /// Reports the evicted pods that may or may not run again, and then those that are likely to.
-fn uncertain_pods(plan: &Plan) -> Vec<Finding> {
+fn uncertain_pods(pods: &PodImpact) -> Vec<Finding> {
     // A missing check has its own line. Without it, the other doubts are visible before the answer arrives.
-    let pods = &plan.summary.pods;
     let mut workloads = pods.workloads().to_vec();
     for impact in &mut workloads {
         impact.is_unchecked = false;
@@ -316,7 +341,7 @@ fn uncertain_pods(plan: &Plan) -> Vec<Finding> {
             text.push_str("; add a worker or scale workloads down first");
         }
 
-        let mut finding = Finding::risk(plan, Health::Unknown, &text);
+        let mut finding = Finding::risk(Health::Unknown, &text);
         finding.details = reasons(&workloads, |result| result == WorkloadResult::Uncertain);
         findings.push(finding);
     }
@@ -324,13 +349,13 @@ fn uncertain_pods(plan: &Plan) -> Vec<Finding> {
     let likely = total(WorkloadResult::Likely);
     if likely > 0 {
         let text = format!("{} will likely reschedule", format::count(likely, "pod"));
-        findings.push(Finding::risk(plan, Health::Unknown, &text));
+        findings.push(Finding::risk(Health::Unknown, &text));
     }
 
     let unchecked = pods.unchecked().len();
     if unchecked > 0 {
         let text = format!("{} not checked yet", format::count(unchecked, "workload"));
-        findings.push(Finding::risk(plan, Health::Unknown, &text));
+        findings.push(Finding::risk(Health::Unknown, &text));
     }
     findings
 }

@@ -55,7 +55,6 @@ pub const SCOPE_WARNING: &str = "pools outside this token's scope may take the s
 /// The zones and servers that fail together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema, clap::Args)]
 #[serde(default, deny_unknown_fields)]
-#[group(required = true, multiple = true)]
 pub struct Failure {
     /// Zones whose servers all fail
     #[arg(long = "zone", value_name = "ZONE", num_args = 1..)]

@@ -2,7 +2,7 @@
 
 use pooldeck_planner::{
     ops::Plan,
-    plan::pods::{ActualPods, WorkloadImpact, WorkloadResult, WorkloadVerdict},
+    plan::pods::{ActualPods, PodImpact, WorkloadImpact, WorkloadResult, WorkloadVerdict},
 };
 
 use super::{Health, format};
@@ -38,9 +38,12 @@ impl WorkloadTable {
 
     /// Describes what the drains or the shutdown of a plan would do to each workload.
     pub fn predicted(plan: &Plan) -> Self {
-        let rows = plan
-            .summary
-            .pods
+        Self::of(&plan.summary.pods)
+    }
+
+    /// Describes the predicted result for each workload of `pods`.
+    pub fn of(pods: &PodImpact) -> Self {
+        let rows = pods
             .listed_workloads()
             .map(|impact| WorkloadRow::predicted(impact, health(impact), &impact.describe()));
         Self::new(rows.collect(), "RESULT".to_owned())

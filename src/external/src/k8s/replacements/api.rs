@@ -25,10 +25,35 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// at once, and comparing two lists takes quadratic time.
 const MAX_VALUES: usize = 8000;
 
+const FORBIDDEN: u16 = 403;
+
+/// Asks whether the caller is authorized. Every account may create one, and it is not stored.
+const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+
 /// A client for one namespace.
 pub(super) struct Namespace {
     client: Client,
     name: String,
+}
+
+/// What a dry run does to pods, in the terms of authorization.
+#[derive(Clone, Copy)]
+struct Action<'a> {
+    verb: &'static str,
+    subresource: &'static str,
+    /// The user to impersonate.
+    user: Option<&'a str>,
+    /// Names such requests in [`ReplacementProblem::NotPermitted`].
+    description: &'static str,
+}
+
+impl Action<'_> {
+    fn impersonate(self, request: Builder) -> Builder {
+        match self.user {
+            Some(user) => request.header("Impersonate-User", user),
+            None => request,
+        }
+    }
 }
 
 /// The API server's decision on a dry run.
@@ -70,27 +95,35 @@ impl Namespace {
 
     /// Returns an object, or `None` if it does not exist.
     pub async fn get(&self, api_version: &str, plural: &str, name: &str) -> Checked<Option<Value>> {
-        self.read(Request::get(self.object_path(api_version, plural, name)?))
-            .await
+        let request = Request::get(self.object_path(api_version, plural, name)?);
+        self.read(request, plural).await
     }
 
     /// Returns the metadata of a Secret without its data, or `None` if it does not exist.
     pub async fn get_secret_metadata(&self, name: &str) -> Checked<Option<Value>> {
         let request = Request::get(self.object_path("v1", "secrets", name)?);
-        self.read(request.header(header::ACCEPT, METADATA_ONLY))
+        self.read(request.header(header::ACCEPT, METADATA_ONLY), "secrets")
             .await
     }
 
     /// Lists the objects of a core resource.
     pub async fn list(&self, plural: &str) -> Checked<Vec<Value>> {
-        let list = self.read(Request::get(self.path("v1", plural))).await?;
+        let list = self
+            .read(Request::get(self.path("v1", plural)), plural)
+            .await?;
         Ok(items(&list.unwrap_or_default()["items"]).to_vec())
     }
 
     /// Creates `pod` in a dry run, as `user`. Policies often exempt administrators or controllers.
     pub async fn try_creation(&self, pod: &Value, user: &str) -> Checked<Response> {
-        let request = dry_run(&self.path("v1", "pods")).header("Impersonate-User", user);
-        self.submit(request, pod).await
+        let action = Action {
+            verb: "create",
+            subresource: "",
+            user: Some(user),
+            description: "dry runs of new pods",
+        };
+        self.submit(dry_run(&self.path("v1", "pods")), action, pod)
+            .await
     }
 
     /// Evicts a pod in a dry run.
@@ -103,7 +136,13 @@ impl Namespace {
             "metadata": {"name": pod, "namespace": self.name},
             "deleteOptions": {"dryRun": ["All"]},
         });
-        self.submit(dry_run(&format!("{path}/eviction")), &eviction)
+        let action = Action {
+            verb: "create",
+            subresource: "eviction",
+            user: None,
+            description: "dry runs of evictions",
+        };
+        self.submit(dry_run(&format!("{path}/eviction")), action, &eviction)
             .await
     }
 
@@ -128,19 +167,58 @@ impl Namespace {
         ))
     }
 
-    async fn read(&self, request: Builder) -> Checked<Option<Value>> {
+    async fn read(&self, request: Builder, plural: &str) -> Checked<Option<Value>> {
         match self.send(request, Vec::new()).await? {
             Ok(object) => Ok(Some(object)),
             Err(status) if status.is_not_found() => Ok(None),
+            Err(status) if status.code == FORBIDDEN => {
+                Err(ReplacementProblem::NotPermitted(plural.to_owned()))
+            }
             Err(status) => Err(not_checked(&status.message)),
         }
     }
 
-    async fn submit(&self, request: Builder, object: &Value) -> Checked<Response> {
-        match self.send(request, object.to_string().into_bytes()).await? {
-            Ok(object) => Ok(Response::Accepted(object)),
-            Err(status) if is_refusal(&status) => Ok(Response::Refused(Refusal(status))),
-            Err(status) => Err(not_checked(Refusal(status).reason())),
+    async fn submit(
+        &self,
+        request: Builder,
+        action: Action<'_>,
+        object: &Value,
+    ) -> Checked<Response> {
+        let body = object.to_string().into_bytes();
+        let status = match self.send(action.impersonate(request), body).await? {
+            Ok(object) => return Ok(Response::Accepted(object)),
+            Err(status) => status,
+        };
+
+        // Authorization and admission refuse with the same status, but only admission judges the pod.
+        if status.code == FORBIDDEN && !self.is_authorized(action).await? {
+            let requests = action.description.to_owned();
+            return Err(ReplacementProblem::NotPermitted(requests));
+        }
+        if is_refusal(&status) {
+            return Ok(Response::Refused(Refusal(status)));
+        }
+        Err(not_checked(Refusal(status).reason()))
+    }
+
+    /// Asks the API server whether `action` is authorized, including its impersonation.
+    async fn is_authorized(&self, action: Action<'_>) -> Checked<bool> {
+        let review = json!({
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SelfSubjectAccessReview",
+            "spec": {"resourceAttributes": {
+                "namespace": self.name,
+                "verb": action.verb,
+                "resource": "pods",
+                "subresource": action.subresource,
+            }},
+        });
+        let request = action.impersonate(post(ACCESS_REVIEWS));
+
+        match self.send(request, review.to_string().into_bytes()).await? {
+            Ok(review) => Ok(review["status"]["allowed"] == true),
+            Err(status) if status.code == FORBIDDEN => Ok(false),
+            Err(status) => Err(not_checked(&status.message)),
         }
     }
 
@@ -177,19 +255,36 @@ fn count_values(value: &Value) -> usize {
 }
 
 fn dry_run(path: &str) -> Builder {
-    Request::post(format!("{path}?dryRun=All")).header(header::CONTENT_TYPE, "application/json")
+    post(&format!("{path}?dryRun=All"))
+}
+
+fn post(uri: &str) -> Builder {
+    Request::post(uri).header(header::CONTENT_TYPE, "application/json")
 }
 
 /// Returns whether the real request would fail too, as opposed to a failure of the check.
 fn is_refusal(status: &Status) -> bool {
     let details = status.details.as_ref();
     match status.code {
-        // A denied impersonation is about the ServiceAccount, and not about the pod.
-        403 => details.is_none_or(|details| details.kind != "serviceaccounts"),
-        400 | 422 => true,
+        400 | FORBIDDEN | 422 => true,
         // A webhook that fails closed gives a cause. An error of etcd gives none.
         500 => details.is_some_and(|details| !details.causes.is_empty()),
         _ => false,
+    }
+}
+
+/// Returns the value of a request, or `None` if it was not permitted. That is added to `problems`, so that
+/// the rest of the check can go on.
+pub(super) fn if_permitted<T>(
+    result: Checked<T>,
+    problems: &mut Vec<ReplacementProblem>,
+) -> Checked<Option<T>> {
+    match result {
+        Err(problem @ ReplacementProblem::NotPermitted(_)) => {
+            problems.push(problem);
+            Ok(None)
+        }
+        other => other.map(Some),
     }
 }
 

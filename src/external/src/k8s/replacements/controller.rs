@@ -85,10 +85,13 @@ impl Controller {
             }
         };
 
-        let object = namespace
-            .get(&owner.api_version, plural, &owner.name)
-            .await?;
-        let object = object.unwrap_or_default();
+        let object = match namespace.get(&owner.api_version, plural, &owner.name).await {
+            // Many Jobs do not survive an eviction, so this is a doubt about this very workload.
+            Err(ReplacementProblem::NotPermitted(_)) if kind == Kind::Job => {
+                return Err(api::uncertain("the retries of its Job are unknown"));
+            }
+            result => result?.unwrap_or_default(),
+        };
         let metadata = &object["metadata"];
         if metadata["uid"] != owner.uid || !metadata["deletionTimestamp"].is_null() {
             let reason = format!("its {} has been deleted", owner.kind);

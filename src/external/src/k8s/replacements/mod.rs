@@ -46,7 +46,7 @@ use tracing::Instrument;
 pub(super) use self::controller::revision;
 pub use self::queue::{CheckQueue, CheckRequest, CheckRequests};
 use self::{
-    api::{Namespace, Response},
+    api::{Namespace, Response, if_permitted},
     controller::Controller,
 };
 use super::{
@@ -85,6 +85,14 @@ struct PodGroup {
     /// A PodDisruptionBudget forbids the sample's eviction, which the snapshot already reports.
     is_blocked: bool,
     pods_by_node: BTreeMap<String, u32>,
+}
+
+/// How the API server admits a replacement.
+enum Admission {
+    /// Contains the pod as it would be created.
+    Admitted(Value),
+    /// The pod is admitted only once the running one has released its share of a quota.
+    QuotaFull,
 }
 
 impl Checker {
@@ -268,20 +276,27 @@ async fn check_pod(
     }
 
     // The dry run finds webhooks and policies that refuse evictions. A blocking budget is already known.
-    if !group.is_blocked
-        && let Response::Refused(refusal) = namespace.try_eviction(&group.sample).await?
-    {
-        problems.push(ReplacementProblem::EvictionRefused(refusal.reason()));
+    if !group.is_blocked {
+        let response = namespace.try_eviction(&group.sample).await;
+        if let Some(Response::Refused(refusal)) = if_permitted(response, problems)? {
+            problems.push(ReplacementProblem::EvictionRefused(refusal.reason()));
+        }
     }
 
     // Admission can add containers and volumes, so the later checks prefer the admitted pod.
     let submitted = controller.replacement(namespace, &running).await?;
-    let admitted = admit(namespace, &controller, &submitted, &running).await?;
-    let replacement: Pod = api::decode(admitted.as_ref().unwrap_or(&submitted))?;
+    let admission = admit(namespace, &controller, &submitted, &running).await;
+    let admission = if_permitted(admission, problems)?;
+    let admitted = match &admission {
+        Some(Admission::Admitted(pod)) => Some(pod),
+        Some(Admission::QuotaFull) | None => None,
+    };
+    let replacement: Pod = api::decode(admitted.unwrap_or(&submitted))?;
 
-    // Without the admitted pod, or for a template that is edited in place, only the template itself
-    // shows a change.
-    let compares_template = admitted.is_none() || controller.is_edited_in_place();
+    // With a full quota, or for a template that is edited in place, only the template itself shows a
+    // change.
+    let compares_template =
+        matches!(admission, Some(Admission::QuotaFull)) || controller.is_edited_in_place();
     let has_new_template = controller.has_new_revision(&running)
         || (compares_template && !difference::is_subset(&submitted["spec"], &running_json["spec"]));
     if has_new_template {
@@ -297,20 +312,18 @@ async fn check_pod(
     }
 
     let spec = replacement.spec.unwrap_or_default();
-    problems.extend(references::check(namespace, &spec).await?);
-    Ok(())
+    references::check(namespace, &spec, problems).await
 }
 
-/// Returns `pod` as the API server would create it, or `None` if it is admitted only once `running`
-/// has released its share of a quota.
+/// Creates `pod` in a dry run, as the replacement of `running`. Fails if it is rejected.
 async fn admit(
     namespace: &Namespace,
     controller: &Controller,
     pod: &Value,
     running: &Pod,
-) -> Checked<Option<Value>> {
+) -> Checked<Admission> {
     let refusal = match namespace.try_creation(pod, &controller.user()).await? {
-        Response::Accepted(admitted) => return Ok(Some(admitted)),
+        Response::Accepted(admitted) => return Ok(Admission::Admitted(admitted)),
         Response::Refused(refusal) => refusal,
     };
 
@@ -320,5 +333,5 @@ async fn admit(
     };
     let quotas = namespace.list("resourcequotas").await?;
     excess.check_without(running, &quotas)?;
-    Ok(None)
+    Ok(Admission::QuotaFull)
 }

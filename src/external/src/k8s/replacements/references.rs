@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{
     Checked,
-    api::{self, Namespace, items},
+    api::{self, Namespace, if_permitted, items},
 };
 use crate::k8s::{backends::printable, volumes};
 
@@ -26,19 +26,23 @@ enum Kind {
 #[derive(Default)]
 struct Required<'a>(BTreeMap<(Kind, &'a str), BTreeSet<&'a str>>);
 
-/// Fails if the pod cannot start. Otherwise returns the first reason why it may not.
+/// Fails if the pod cannot start. Otherwise adds the first reason why it may not to `problems`.
 pub(super) async fn check(
     namespace: &Namespace,
     spec: &PodSpec,
-) -> Checked<Option<ReplacementProblem>> {
+    problems: &mut Vec<ReplacementProblem>,
+) -> Checked<()> {
     let mut doubts = Vec::new();
     for ((kind, name), keys) in Required::of(spec).0 {
         let object = match kind {
-            Kind::ConfigMap => namespace.get("v1", "configmaps", name).await?,
-            Kind::Secret => namespace.get_secret_metadata(name).await?,
+            Kind::ConfigMap => namespace.get("v1", "configmaps", name).await,
+            Kind::Secret => namespace.get_secret_metadata(name).await,
             Kind::PersistentVolumeClaim => {
-                namespace.get("v1", "persistentvolumeclaims", name).await?
+                namespace.get("v1", "persistentvolumeclaims", name).await
             }
+        };
+        let Some(object) = if_permitted(object, problems)? else {
+            continue;
         };
         let Some(object) = object else {
             return Err(cannot_start(kind, name, "does not exist"));
@@ -49,13 +53,17 @@ pub(super) async fn check(
     // The kubelet pulls without a missing pull secret, which works only for a public image.
     for secret in spec.image_pull_secrets.iter().flatten() {
         let name = &secret.name;
-        if !name.is_empty() && namespace.get_secret_metadata(name).await?.is_none() {
+        if name.is_empty() {
+            continue;
+        }
+        if if_permitted(namespace.get_secret_metadata(name).await, problems)? == Some(None) {
             doubts.push(format!("the image pull secret {name} does not exist"));
         }
     }
 
     doubts.extend(node_dependency(spec));
-    Ok(doubts.first().map(|doubt| api::uncertain(doubt)))
+    problems.extend(doubts.first().map(|doubt| api::uncertain(doubt)));
+    Ok(())
 }
 
 /// Fails if an existing object is unusable. Otherwise returns why it may be.
@@ -76,7 +84,8 @@ fn check_object(
 
     for key in keys {
         if kind == Kind::Secret {
-            if !has_managed_key(object, key) {
+            // Only a recording has the data.
+            if !has_managed_key(object, key) && object["data"][key].is_null() {
                 return Ok(Some(format!("Secret {name} may have no key {key}")));
             }
         } else if object["data"][key].is_null() && object["binaryData"][key].is_null() {

@@ -25,6 +25,10 @@ fn failure(code: u16, reason: &str, message: &str) -> Value {
 
 /// Answers from the recording. Panics if a request could change something or reveal a secret.
 fn respond(request: &Request<Body>, refusal: Option<&Value>) -> Value {
+    if request.uri().path().ends_with("/selfsubjectaccessreviews") {
+        return json!({"status": {"allowed": true}});
+    }
+
     let (_, path) = request.uri().path().split_once("/namespaces/").unwrap();
     if request.method() != Method::GET {
         assert_eq!(request.uri().query(), Some("dryRun=All"));

@@ -4,6 +4,7 @@ use pooldeck_model::{
     ClusterStatus, PoolName, ServerName,
     cluster::pods::{LocalStorage, NamedPod},
     fleet::data_record::Leftover,
+    host::stored_data::DataKind,
     shell,
 };
 
@@ -25,9 +26,8 @@ pub fn removal_obstacle(
         return Some(format!("it holds {replicas}"));
     }
 
-    // Such a pod would start on another node with an empty directory, and look healthy.
-    if let Some(pod) = host_path_user(cluster, server) {
-        return Some(format!("{} has data in a hostPath", pod.name));
+    if let Some(obstacle) = cluster_obstacle(cluster, server) {
+        return Some(obstacle);
     }
 
     let reason = match pods::has_local_volumes(context, cluster, server) {
@@ -37,6 +37,19 @@ pub fn removal_obstacle(
         Some(false) => return None,
     };
     Some(reason.to_owned())
+}
+
+/// Returns the part of [`removal_obstacle`] that the cluster shows without a probe of the server.
+pub(crate) fn cluster_obstacle(cluster: &ClusterStatus, server: &ServerName) -> Option<String> {
+    let node = cluster.nodes.get(server.as_str())?;
+    let replicas = node.data.only(DataKind::is_replica);
+    if !replicas.is_empty() {
+        return Some(format!("it holds {replicas}"));
+    }
+
+    // Such a pod would start on another node with an empty directory, and look healthy.
+    let pod = host_path_user(cluster, server)?;
+    Some(format!("{} has data in a hostPath", pod.name))
 }
 
 /// Returns a pod on `server` that has data in a `hostPath`, and a controller that would replace it.

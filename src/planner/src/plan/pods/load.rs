@@ -1,7 +1,9 @@
 //! The total requests of a pool, before and after a change.
 
-use pooldeck_model::{ClusterStatus, NodeStatus, Pool, ServerName, cluster::pods::Resources};
+use pooldeck_model::{ClusterStatus, NodeStatus, ServerName, cluster::pods::Resources};
 use serde::{Deserialize, Serialize};
+
+use super::ClusterView;
 
 /// Requested and allocatable resources, summed over schedulable workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,29 +16,21 @@ pub struct PoolLoad {
 
 impl PoolLoad {
     /// Returns the schedulable workers, or `None` if the size of one is unknown.
-    pub(super) fn workers<'a>(
-        status: &'a ClusterStatus,
-        pool: &'a Pool,
-    ) -> Option<Vec<(&'a ServerName, &'a NodeStatus)>> {
-        let mut workers = Vec::new();
-        for (name, _) in pool.workload_nodes() {
-            if let Some(node) = status.nodes.get(name.as_str())
-                && node.is_schedulable()
-            {
-                if node.allocatable() == Resources::default() {
-                    return None;
-                }
-                workers.push((name, node));
-            }
-        }
-        Some(workers)
+    pub(super) fn workers(cluster: ClusterView<'_>) -> Option<Vec<(&str, &NodeStatus)>> {
+        let mut workers = cluster.workload_nodes();
+        workers.retain(|(_, node)| node.is_schedulable());
+
+        let are_sizes_known = workers
+            .iter()
+            .all(|(_, node)| node.allocatable() != Resources::default());
+        are_sizes_known.then_some(workers)
     }
 
     /// Sums the workers' requests and allocatable resources after `drained` leave and `joining`
     /// join. Requests include evicted and Pending pods, even those that cannot be scheduled.
     pub(super) fn of(
         status: &ClusterStatus,
-        workers: &[(&ServerName, &NodeStatus)],
+        workers: &[(&str, &NodeStatus)],
         drained: &[ServerName],
         joining: &[(String, NodeStatus)],
     ) -> Self {
@@ -44,7 +38,8 @@ impl PoolLoad {
             requested: status.pending_requests,
             ..Self::default()
         };
-        for (_, node) in workers.iter().filter(|(name, _)| !drained.contains(name)) {
+        let is_drained = |name: &str| drained.iter().any(|server| server.as_str() == name);
+        for (_, node) in workers.iter().filter(|(name, _)| !is_drained(name)) {
             load.add(node.requested(), node.allocatable());
         }
 

@@ -12,10 +12,12 @@
 //! Anything that could not be inspected is reported as unknown, never as safe.
 
 mod capacity;
+mod cluster_view;
 mod data;
 mod load;
 mod losses;
 mod new_node;
+mod node_preview;
 mod pending;
 mod replacement;
 mod rescheduling;
@@ -28,7 +30,7 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use pooldeck_model::{
-    Capacity, Pool, ServerName,
+    Capacity, ClusterStatus, NodeStatus, Pool, ServerName,
     cluster::{
         pods::{NamedPod, Resources},
         scheduling::Workload,
@@ -39,9 +41,11 @@ use serde::{Deserialize, Serialize};
 use self::losses::Loss;
 pub use self::{
     capacity::{Allocatable, FitCount, PodCapacity},
+    cluster_view::ClusterView,
     data::DataFate,
     load::PoolLoad,
     new_node::allocatable,
+    node_preview::{DrainPurpose, NodePreview},
     pending::PendingCauses,
     rescheduling::Rescheduling,
     scaling::{
@@ -159,17 +163,33 @@ impl PodImpact {
             .map(|worker| new_node::new_node(context, pool, *worker))
             .collect();
 
+        match ClusterView::of_pool(context, pool) {
+            Some(cluster) if context.simulates_drains => {
+                self.simulate(cluster, batches, fate, &joining);
+            }
+            _ => self.assume_pods_move(),
+        }
+        self
+    }
+
+    /// Adds the scheduling simulation to the result of [`Self::losses_in`].
+    fn simulate(
+        &mut self,
+        cluster: ClusterView<'_>,
+        batches: &[Vec<ServerName>],
+        fate: NodeFate,
+        joining: &[(String, NodeStatus)],
+    ) {
+        self.assume_pods_move();
+        self.rescheduling = Rescheduling::simulate(cluster, batches, fate, joining)
+            .map(|rescheduling| rescheduling.with_affected(&mut self.affected, fate));
+    }
+
+    /// Records that any pod with a controller may start on another node.
+    fn assume_pods_move(&mut self) {
         for affected in &mut self.affected {
             affected.may_move = !affected.pod.is_bare();
         }
-
-        if context.simulates_drains
-            && let Some(status) = context.observed.pools.get(&pool.name)
-        {
-            self.rescheduling = Rescheduling::simulate(status, pool, batches, fate, &joining)
-                .map(|rescheduling| rescheduling.with_affected(&mut self.affected, fate));
-        }
-        self
     }
 
     /// Assesses only data loss and blocked evictions.
@@ -179,13 +199,16 @@ impl PodImpact {
         drained: &[ServerName],
         lost: &[ServerName],
     ) -> Self {
-        let mut impact = Self::default();
-        let Some(cluster) = context.observed.pools.get(&pool.name) else {
-            return impact;
-        };
+        ClusterView::of_pool(context, pool)
+            .map(|cluster| Self::losses_in(cluster, drained, lost))
+            .unwrap_or_default()
+    }
 
+    /// Like [`Self::losses`], in a cluster that has been observed.
+    fn losses_in(cluster: ClusterView<'_>, drained: &[ServerName], lost: &[ServerName]) -> Self {
+        let mut impact = Self::default();
         for server in drained {
-            let node = cluster.nodes.get(server.as_str());
+            let node = cluster.status.nodes.get(server.as_str());
             let Some(evictable) = node.and_then(|node| node.evictable.as_ref()) else {
                 continue;
             };
@@ -475,7 +498,11 @@ pub(crate) fn unknown(
     let Some(cluster) = context.observed.pools.get(&pool.name) else {
         return vec!["impact on pods: the cluster has not been observed".to_owned()];
     };
+    unknown_in(cluster, drained)
+}
 
+/// Like [`unknown`], in a cluster that has been observed.
+fn unknown_in(cluster: &ClusterStatus, drained: &[ServerName]) -> Vec<String> {
     let mut uninspected = Vec::new();
     let mut uninspected_pods = 0;
     for name in drained {

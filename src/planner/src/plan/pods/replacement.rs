@@ -99,7 +99,7 @@ impl<'a> EvictedPods<'a> {
             "a pod is not Ready now"
         } else if let Some(omission) = &omission {
             omission
-        } else if !self.status.volumes_known {
+        } else if !self.status.volumes_known && self.may_have_claims() {
             "PersistentVolumes cannot be listed"
         } else if self.status.budgets.is_none() && self.is_drained() {
             "PodDisruptionBudgets cannot be listed"
@@ -159,6 +159,10 @@ impl<'a> EvictedPods<'a> {
             ReplacementProblem::Rejected(reason) => (WorkloadResult::Rejected, reason),
             ReplacementProblem::CannotStart(reason) => (WorkloadResult::CannotStart, reason),
             ReplacementProblem::Uncertain(reason) => (WorkloadResult::Uncertain, reason),
+            ReplacementProblem::NotPermitted(requests) => (
+                WorkloadResult::Uncertain,
+                &format!("no permission for {requests}"),
+            ),
         };
         Some(Concern::new(result, pods, reason))
     }
@@ -187,6 +191,13 @@ impl<'a> EvictedPods<'a> {
             _ => format!("it retries only {retries} of {pods} evicted pods"),
         };
         Some(Concern::new(WorkloadResult::JobFails, pods, reason))
+    }
+
+    /// Returns whether a pod may use a claim. If volumes are unknown, every claim counts as unbound.
+    fn may_have_claims(&self) -> bool {
+        self.nodes()
+            .flat_map(|node| self.status.pods_on(node))
+            .any(|(pod, _)| pod.workload == *self.workload && pod.unmodelled.is_some())
     }
 
     /// Returns whether a drain removes the pods, as opposed to the failure of their nodes.

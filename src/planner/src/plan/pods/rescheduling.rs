@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pooldeck_model::{
-    ClusterStatus, NodeStatus, Pool, ServerName,
+    ClusterStatus, NodeStatus, ServerName,
     cluster::scheduling::{PodTemplate, TemplateId, Workload},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ActualPods, AffectedPod, Concern, DataFate, PoolLoad, WorkloadImpact, WorkloadResult,
-    replacement::EvictedPods,
+    ActualPods, AffectedPod, ClusterView, Concern, DataFate, PoolLoad, WorkloadImpact,
+    WorkloadResult, replacement::EvictedPods,
 };
 use crate::plan::scheduler::{Cluster, Forecast, NodeFate};
 
@@ -53,14 +53,15 @@ impl Rescheduling {
     /// Simulates each batch from the current placement. Returns `None` if a node's pods or
     /// allocatable resources are unknown.
     pub(super) fn simulate(
-        status: &ClusterStatus,
-        pool: &Pool,
+        view: ClusterView<'_>,
         batches: &[Vec<ServerName>],
         fate: NodeFate,
         joining: &[(String, NodeStatus)],
     ) -> Option<Self> {
-        let cluster = Cluster::new(status, joining).with_version(&pool.version);
-        let workers = PoolLoad::workers(status, pool)?;
+        let status = view.status;
+        let cluster =
+            Cluster::new(status, joining).with_version(view.version().unwrap_or_default());
+        let workers = PoolLoad::workers(view)?;
         let mut result = Self {
             drained: batches.iter().flatten().cloned().collect(),
             before: PoolLoad::of(status, &workers, &[], &[]),

@@ -13,7 +13,7 @@ use pooldeck_model::{
     host::devices::count_gpus,
 };
 
-use super::{WorkloadResult, new_node::new_node, replacement::EvictedPods};
+use super::{ClusterView, WorkloadResult, new_node::new_node, replacement::EvictedPods};
 use crate::plan::{
     PlanContext,
     checks::stored_data,
@@ -23,6 +23,8 @@ use crate::plan::{
 
 /// Pods of a lower priority are expendable and never cause a scale-up.
 const PRIORITY_CUTOFF: i32 = -10;
+
+const UNINSPECTED: &str = "its pods, volumes or PodDisruptionBudgets are unknown";
 
 /// The spares to add for unschedulable pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -357,9 +359,24 @@ pub fn scale_down_blocker(
     server: &ServerName,
     eviction: Eviction,
 ) -> Option<String> {
-    let name = server.as_str();
-    let Some((status, node, evictable)) = inspected_node(context, pool, name) else {
-        return Some("its pods, volumes or PodDisruptionBudgets are unknown".to_owned());
+    let cluster = ClusterView::of_pool(context, pool).filter(|_| context.cluster(pool).is_ok());
+    let Some(cluster) = cluster else {
+        return Some(UNINSPECTED.to_owned());
+    };
+    let data_obstacle = stored_data::removal_obstacle(context, cluster.status, server);
+    cluster_blocker(cluster, server.as_str(), eviction, data_obstacle)
+}
+
+/// Like [`scale_down_blocker`], for any cluster. `data_obstacle` is why the node's data keeps it.
+pub(super) fn cluster_blocker(
+    view: ClusterView<'_>,
+    name: &str,
+    eviction: Eviction,
+    data_obstacle: Option<String>,
+) -> Option<String> {
+    let status = view.status;
+    let Some((node, evictable)) = inspected_node(status, name) else {
+        return Some(UNINSPECTED.to_owned());
     };
     if node.scale_down_disabled {
         return Some("it has the scale-down-disabled annotation".to_owned());
@@ -376,8 +393,8 @@ pub fn scale_down_blocker(
     if let Some(pod) = evictable.held_by_finalizers.keys().next() {
         return Some(format!("a finalizer holds the deleted pod {pod}"));
     }
-    if let Some(obstacle) = stored_data::removal_obstacle(context, status, server) {
-        return Some(obstacle);
+    if data_obstacle.is_some() {
+        return data_obstacle;
     }
     for (pod, _) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
         if let Some(objection) = eviction_objection(pod) {
@@ -427,18 +444,16 @@ fn replacement_blocker(status: &ClusterStatus, name: &str, node: &NodeStatus) ->
     None
 }
 
-/// Returns a node with its cluster and pods, or `None` if pods, volumes or budgets are unknown.
+/// Returns a node with its pods, or `None` if pods, volumes or budgets are unknown.
 fn inspected_node<'a>(
-    context: &PlanContext<'a>,
-    pool: &Pool,
+    status: &'a ClusterStatus,
     name: &str,
-) -> Option<(&'a ClusterStatus, &'a NodeStatus, &'a EvictablePods)> {
-    let status = context.cluster(pool).ok()?;
+) -> Option<(&'a NodeStatus, &'a EvictablePods)> {
     if !status.volumes_known || status.budgets.is_none() {
         return None;
     }
     let node = status.nodes.get(name)?;
-    Some((status, node, node.evictable.as_deref()?))
+    Some((node, node.evictable.as_deref()?))
 }
 
 /// Returns a Pending pod that waits for capacity and could run on `node`.

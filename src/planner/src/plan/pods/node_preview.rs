@@ -1,0 +1,92 @@
+//! Previews the drain of one node in a cluster that is not a pool.
+
+use pooldeck_model::{
+    ClusterStatus, Diagnostic, ErrorKind, ServerName, pool::patching::PatchingSettings,
+};
+
+use super::{ClusterView, Eviction, PodImpact, scaling::cluster_blocker, unknown_in};
+use crate::plan::{checks::stored_data, format::list, scheduler::NodeFate};
+
+/// How many nodes the error for an unknown one names.
+const LISTED_NODES: usize = 20;
+
+/// Why a node is drained.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DrainPurpose {
+    Remove,
+    Reboot,
+}
+
+/// What the preview of a plan would say about the pods on one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodePreview {
+    pub pods: PodImpact,
+    /// What could not be determined.
+    pub unknown: Vec<String>,
+    /// The loss for which the operator would have to type the pool's name.
+    pub consent_reason: Option<String>,
+    /// Why autoscaling would keep the node, however idle it is.
+    pub scale_down_blocker: Option<String>,
+}
+
+impl NodePreview {
+    /// Predicts the drain of `node`.
+    ///
+    /// # Errors
+    /// If the cluster has no such node.
+    pub fn new(
+        status: &ClusterStatus,
+        settings: &PatchingSettings,
+        node: &str,
+        purpose: DrainPurpose,
+    ) -> Result<Self, Diagnostic> {
+        let server = Self::find_node(status, node)?;
+        let cluster = ClusterView::unmanaged(status, settings);
+        let drained = vec![server.clone()];
+        let fate = match purpose {
+            DrainPurpose::Remove => NodeFate::Deleted,
+            DrainPurpose::Reboot => NodeFate::Cordoned,
+        };
+
+        let mut pods = PodImpact::losses_in(cluster, &drained, &[]);
+        pods.temporary = purpose == DrainPurpose::Reboot;
+        pods.simulate(cluster, std::slice::from_ref(&drained), fate, &[]);
+
+        let mut unknown = unknown_in(status, &drained);
+        if pods.rescheduling.is_none() {
+            unknown.push("impact on pods: a node reports no allocatable resources".to_owned());
+        }
+
+        let workers = cluster.workload_nodes();
+        let scale_down_blocker = if workers.iter().any(|(name, _)| *name == node) {
+            let data_obstacle = stored_data::cluster_obstacle(status, &server);
+            cluster_blocker(cluster, node, Eviction::MustReschedule, data_obstacle)
+        } else {
+            Some("it is a control plane".to_owned())
+        };
+
+        Ok(Self {
+            consent_reason: pods.confirmation_reason(),
+            pods,
+            unknown,
+            scale_down_blocker,
+        })
+    }
+
+    /// Returns the name of the cluster's node `node`, or an error that lists its nodes.
+    fn find_node(status: &ClusterStatus, node: &str) -> Result<ServerName, Diagnostic> {
+        if status.nodes.contains_key(node)
+            && let Some(name) = ServerName::of_node(node)
+        {
+            return Ok(name);
+        }
+
+        let hint = if status.nodes.is_empty() {
+            "there are no nodes; include `nodes` in `kubectl get`".to_owned()
+        } else {
+            format!("the nodes are {}", list(status.nodes.keys(), LISTED_NODES))
+        };
+        let message = format!("node \"{}\" not found", node.escape_debug());
+        Err(Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint))
+    }
+}
