@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, AutomationMode, Bytes, PoolUpdate, Role, RunId, ServerName,
-    pool::patching::PatchingUpdate,
+    cluster::replacement::ReplacementProblem, pool::patching::PatchingUpdate,
 };
 use pooldeck_planner::{
     ops::{Reboot, Request, Resize, Upgrade},
@@ -282,6 +282,43 @@ async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
         (!site.has_alert("web/skipped-members")).then_some(())
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn workload_that_a_drain_would_break_delays_only_its_own_server() {
+    let site = TestSite::small();
+    let servers = &workers(&site)[..2];
+    for server in servers {
+        site.sim
+            .machine(server, |host| host.disk.os_updates.push("openssl"));
+    }
+    add_pod(&site, "shop/broken", &servers[0]);
+    let problem = ReplacementProblem::CannotStart("Secret key does not exist".to_owned());
+    cluster(&site, |cluster| {
+        let problems = &mut cluster.replacement_problems;
+        problems.insert("shop/broken".to_owned(), problem);
+    });
+
+    let _captain = site.captain();
+    configure(&site, |update| {
+        update.window = Some("Mon-Sun 00:00-23:59 UTC".to_owned());
+        update.auto_patch = Some(AutomationMode::Auto);
+    })
+    .await;
+    let first = automatic_run(&site, None).await;
+    assert_ends(&site, first, Outcome::Succeeded).await;
+    assert_eq!(started(&site, first, Action::Reboot), servers[1..]);
+
+    let harm = "would break shop/broken";
+    site.expect_decision(Automation::AutoPatch, DecisionState::Blocked, harm)
+        .await;
+
+    // The server follows in the same window, once its workload has been checked again.
+    cluster(&site, |cluster| cluster.replacement_problems.clear());
+    site.idle_for(Duration::from_mins(5)).await;
+    let second = automatic_run(&site, Some(first)).await;
+    assert_ends(&site, second, Outcome::Succeeded).await;
+    assert_eq!(started(&site, second, Action::Reboot), servers[..1]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,15 +1,16 @@
 //! Decides when to install OS updates and reboot.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Automation, AutomationMode, ClusterStatus, Diagnostic, Pool, Role, ServerName,
+    cluster::scheduling::Workload,
     pool::{gate::GateState, window::Window},
     shell,
 };
 use pooldeck_planner::{
-    ops::{Reboot, Request},
+    ops::{Plan, Reboot, Request},
     plan::{
         checks::skip,
         format,
@@ -141,52 +142,103 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
         return Ok(Verdict::blocked(reason, fault.hint()));
     }
 
-    // Nobody reads the preview of an automatic run, so heed its warnings here. If there is no plan,
-    // `Scan::check` reports the error.
-    let request = Request::from(Reboot {
+    let request = Reboot {
         in_window: true,
         ..request
-    });
-    if let Ok(plan) = scan.plan(&request) {
-        // A pool that is too small for its drains even when it is complete was sized that way on
-        // purpose, so a lack of room counts only while members are skipped.
-        let lacks_room =
-            members.has_skipped && plan.rescheduling().is_some_and(|pods| pods.pending > 0);
-        if plan.summary.pods_may_not_start || lacks_room {
-            return Ok(Verdict::blocked(
-                format!("{reason}, but evicted pods might not start again"),
-                format!(
-                    "repair the faults in {}",
-                    shell!("pooldeck pool show {}", pool.name)
-                ),
-            ));
-        }
-        if let Some(impact) = broken_workload(&plan.summary.pods) {
-            return Ok(Verdict::blocked(
-                format!(
-                    "{reason}, but a drain would break {} ({})",
-                    impact.workload,
-                    impact.describe()
-                ),
+    };
+    Ok(heed_preview(scan, pool, &members, reason, request))
+}
+
+/// Returns the verdict that runs `request` on those of the due members whose drain breaks nothing.
+///
+/// Nobody reads the preview of an automatic run, so this heeds its warnings.
+fn heed_preview(
+    scan: &Scan<'_>,
+    pool: &Pool,
+    members: &PatchSurvey<'_>,
+    mut reason: String,
+    mut request: Reboot,
+) -> Verdict {
+    let mut servers = members.due.clone();
+
+    // Each round leaves out at least one server. If there is no plan, `Scan::check` reports the error.
+    while let Ok(plan) = scan.plan(&request.clone().into()) {
+        let broken: Vec<_> = broken_workloads(&plan.summary.pods).collect();
+        let Some(first) = broken.first() else {
+            if may_strand_pods(&plan, members) {
+                return Verdict::blocked(
+                    format!("{reason}, but evicted pods might not start again"),
+                    format!(
+                        "repair the faults in {}",
+                        shell!("pooldeck pool show {}", pool.name)
+                    ),
+                );
+            }
+            break;
+        };
+
+        // One user's workload delays only the servers that run it.
+        let workloads: BTreeSet<_> = broken.iter().map(|impact| &impact.workload).collect();
+        let (delayed, others): (Vec<_>, Vec<_>) = servers
+            .into_iter()
+            .partition(|name| runs_any(scan, pool, name, &workloads));
+        let harm = format!(
+            "a drain would break {} ({})",
+            first.workload,
+            first.describe()
+        );
+        if delayed.is_empty() || others.is_empty() {
+            return Verdict::blocked(
+                format!("{reason}, but {harm}"),
                 format!(
                     "review and confirm it with {}",
                     shell!("pooldeck pool reboot {} --update-os", pool.name)
                 ),
-            ));
+            );
         }
+
+        let delayed = format::list(delayed, MAX_LISTED);
+        reason = format!("{reason}; leaving out {delayed}, where {harm}");
+        request.servers = others.iter().copied().cloned().collect();
+        servers = others;
     }
 
-    Ok(Verdict::execute(reason, request))
+    Verdict::execute(reason, Request::from(request))
 }
 
-/// Returns a workload that would not be as it was once all servers are back. A pool in `auto` mode
-/// accepts the loss of bare pods and temporary data.
-fn broken_workload(pods: &PodImpact) -> Option<&WorkloadImpact> {
+/// Returns whether a fault of the pool, or a lack of room, may keep evicted pods from starting.
+fn may_strand_pods(plan: &Plan, members: &PatchSurvey<'_>) -> bool {
+    // A pool that is too small for its drains even when it is complete was sized that way on
+    // purpose, so a lack of room counts only while members are skipped.
+    let lacks_room =
+        members.has_skipped && plan.rescheduling().is_some_and(|pods| pods.pending > 0);
+    plan.summary.pods_may_not_start || lacks_room
+}
+
+/// Returns the workloads that would not be as they were once all servers are back. A pool in `auto`
+/// mode accepts the loss of bare pods and temporary data.
+fn broken_workloads(pods: &PodImpact) -> impl Iterator<Item = &WorkloadImpact> {
     let without_data = pods
         .workloads()
         .iter()
         .filter(|impact| impact.pods_with(WorkloadResult::LeavesData) > 0);
-    pods.not_replaced().chain(without_data).next()
+    pods.not_replaced().chain(without_data)
+}
+
+/// Returns whether a drain of `server` would evict a pod of one of `workloads`.
+fn runs_any(
+    scan: &Scan<'_>,
+    pool: &Pool,
+    server: &ServerName,
+    workloads: &BTreeSet<&Workload>,
+) -> bool {
+    let Some(cluster) = scan.snapshot.observed.pools.get(&pool.name) else {
+        return false;
+    };
+    let node = cluster.nodes.get(server.as_str());
+    node.into_iter()
+        .flat_map(|node| cluster.pods_on(node))
+        .any(|(pod, _)| pod.is_evictable() && workloads.contains(&pod.workload))
 }
 
 /// Returns whether `run` has needed an operator for at least [`FORGOTTEN_AFTER`].
