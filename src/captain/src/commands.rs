@@ -21,7 +21,11 @@ use pooldeck_external::{
 use pooldeck_model::{
     Actor, BackupLocation, Diagnostic, ErrorKind, PoolName, ServerName, ServerStatus,
     auth::token::TokenRole,
-    cluster::{control_plane::Inspection, logs::LogManifest, replacement::CHECK_LIFETIME},
+    cluster::{
+        control_plane::Inspection,
+        logs::LogManifest,
+        replacement::{CHECK_LIFETIME, CheckDemand, CheckPurpose},
+    },
     hint,
     host::power::PowerAction,
     suggest,
@@ -418,9 +422,12 @@ impl Handler<'_> {
             .probes
             .get_or_insert_with(|| self.start_probes(command, now));
         let vacated = servers_to_vacate(self.state, command);
-        let has_checks = self
-            .watches
-            .check_workloads(self.state, &vacated, wait.since);
+        let purpose = match &command.kind {
+            CommandKind::Refresh(stale) => stale.check_purpose(),
+            _ => CheckPurpose::Run,
+        };
+        let demand = CheckDemand::new(purpose, wait.since);
+        let has_checks = self.watches.check_workloads(self.state, &vacated, demand);
         let awaits_checks = !has_checks && now.duration_since(wait.since) < CONFIRM_PROBE_TIMEOUT;
         if awaits_checks || !self.probes_finished(command, wait, now) {
             return Ok(());
@@ -455,9 +462,11 @@ impl Handler<'_> {
         // A large pool needs longer than one wait, so the checks of the previous attempt count too.
         if command.by.automation().is_some()
             && matches!(command.kind, CommandKind::Confirm(_))
-            && !self
-                .watches
-                .check_workloads(self.state, &vacated, now - CHECK_LIFETIME)
+            && !self.watches.check_workloads(
+                self.state,
+                &vacated,
+                CheckDemand::new(purpose, now - CHECK_LIFETIME),
+            )
         {
             let message =
                 "cannot verify that the evicted pods would be replaced: the checks timed out";

@@ -68,7 +68,8 @@ pub use self::{
     logs::{LogReader, save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},
     stale_facts::{
-        MAX_FACTS_AGE, MAX_REFRESH_ROUNDS, stale_among, stale_for_preview, stale_workloads,
+        MAX_FACTS_AGE, MAX_REFRESH_ROUNDS, count_pending_checks, stale_among, stale_for_failure,
+        stale_for_preview,
     },
     usage_totals::usage_totals,
 };

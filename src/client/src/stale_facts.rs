@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::{Role, ServerName, ServerState, server_state};
+use pooldeck_model::{
+    Role, ServerName, ServerState, cluster::replacement::CheckDemand, server_state,
+};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::PlanRequest,
@@ -73,32 +75,58 @@ pub fn stale_for_preview(
     }
 
     let vacated = plan.into_iter().flat_map(Plan::vacated);
-    StaleFacts {
+    let stale = StaleFacts {
         servers: stale,
-        ..stale_workloads(snapshot, vacated, max_age, now)
-    }
+        ..StaleFacts::default()
+    };
+    with_stale_workloads(stale, snapshot, vacated, now - max_age)
 }
 
-/// Selects those of `servers` that have a workload whose check is missing or older than `max_age`.
-pub fn stale_workloads<'a>(
+/// Returns the checks that the prediction of a failure of `servers` lacks.
+pub fn stale_for_failure<'a>(
     snapshot: &Snapshot,
     servers: impl IntoIterator<Item = &'a ServerName>,
     max_age: SignedDuration,
     now: Timestamp,
 ) -> StaleFacts {
-    let mut stale = StaleFacts::default();
+    let stale = StaleFacts {
+        is_failure: true,
+        ..StaleFacts::default()
+    };
+    with_stale_workloads(stale, snapshot, servers, now - max_age)
+}
+
+/// Adds those of `servers` that have a workload without a check that is reusable, or from `since` or later.
+fn with_stale_workloads<'a>(
+    mut stale: StaleFacts,
+    snapshot: &Snapshot,
+    servers: impl IntoIterator<Item = &'a ServerName>,
+    since: Timestamp,
+) -> StaleFacts {
+    let demand = CheckDemand::new(stale.check_purpose(), since);
     for server in servers {
         if let Some(pool) = snapshot.fleet.pool_of(server)
             && let Some(cluster) = snapshot.observed.reachable_cluster(&pool.name)
             && snapshot.fleet.servers.contains_key(server)
-            && !cluster
-                .unchecked_workloads([server], now - max_age)
-                .is_empty()
+            && !cluster.unchecked_workloads([server], demand).is_empty()
         {
             stale.workloads_on.insert(server.clone());
         }
     }
     stale
+}
+
+/// Returns how many workloads the captain checks to refresh `stale`.
+pub fn count_pending_checks(snapshot: &Snapshot, stale: &StaleFacts, now: Timestamp) -> usize {
+    let demand = CheckDemand::new(stale.check_purpose(), now);
+    let clusters = snapshot.observed.pools.values();
+    clusters
+        .map(|cluster| {
+            cluster
+                .unchecked_workloads(&stale.workloads_on, demand)
+                .len()
+        })
+        .sum()
 }
 
 /// Returns those of the first 64 reachable `servers` whose facts are older than `max_age`.

@@ -361,7 +361,7 @@ fn what_if(call: &Call, failure: Failure) -> ApiResult<WhatIfJson> {
     }
 
     let failed = failure.resolve(status)?;
-    let stale = pooldeck_client::stale_workloads(
+    let stale = pooldeck_client::stale_for_failure(
         &status.snapshot,
         &failed,
         pooldeck_client::MAX_FACTS_AGE,

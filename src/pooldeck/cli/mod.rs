@@ -20,6 +20,7 @@ mod deadlines;
 pub mod demo_logs;
 mod diff;
 mod doctor;
+mod early_preview;
 mod filter;
 mod flags;
 mod fleet;

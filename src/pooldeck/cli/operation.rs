@@ -15,7 +15,9 @@ use pooldeck_state::{
 };
 
 use super::{
-    CliContext, CliError, CliExit, CliResult, confirm, follow, preview,
+    CliContext, CliError, CliExit, CliResult, confirm,
+    early_preview::EarlyPreview,
+    follow, preview,
     session::{self, Accepted},
     style::OutputStyle,
 };
@@ -72,9 +74,6 @@ pub fn run(
 }
 
 /// Plans `request` with fresh facts. The inner error is the planner's.
-///
-/// The plan determines which servers matter, and their facts determine the plan. So this alternates
-/// between probing and planning, until the plan depends on no stale server that is still unprobed.
 pub fn current_plan(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
@@ -86,19 +85,37 @@ pub fn current_plan(
         ctx.warn(warning)?;
     }
 
-    // Probe first, because simulating drains is slow on a large cluster.
-    let is_probed_first = !ctx.global.read_only && opened.store.remote().is_none();
-    let mut plan = if is_probed_first {
-        None
-    } else {
-        Some(pooldeck_client::plan(
-            &*opened.store,
-            snapshot,
-            request,
-            ctx.now(),
-        ))
-    };
+    let plan_now = || pooldeck_client::plan(&*opened.store, snapshot, request, ctx.now());
+    if ctx.global.read_only || opened.store.remote().is_some() {
+        let plan = Some(plan_now());
+        return refine_plan(ctx, opened, reader, request, plan, StaleFacts::default());
+    }
 
+    // Probe first, because simulating drains is slow on a large cluster. Checking many workloads is
+    // slower still.
+    let stale = pooldeck_client::stale_before_preview(snapshot, request, ctx.now());
+    let early = EarlyPreview::new(ctx, snapshot, &stale, |style| {
+        let plan = plan_now().ok()?;
+        let review = PlanReview::new(&plan, &StepTimings::from_runs(&snapshot.runs, None));
+        Some(preview::plan_lines(ctx, &plan, &review, style))
+    });
+    EarlyPreview::show_during(early, ctx, |ctx| {
+        refine_plan(ctx, opened, reader, request, None, stale)
+    })
+}
+
+/// Refreshes the facts of `plan`, or `first_facts` if there is no plan yet, and plans again.
+///
+/// The plan determines which servers matter, and their facts determine the plan. So this alternates
+/// between probing and planning, until the plan depends on no stale server that is still unprobed.
+fn refine_plan(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    reader: &mut SnapshotReader,
+    request: &Request,
+    mut plan: Option<Result<Plan, Diagnostic>>,
+    mut first_facts: StaleFacts,
+) -> CliResult<Result<Plan, Diagnostic>> {
     let mut checked = StaleFacts::default();
     for _ in 0..MAX_REFRESH_ROUNDS {
         let snapshot = reader.snapshot();
@@ -108,7 +125,7 @@ pub fn current_plan(
                 servers: BTreeSet::from([server.clone()]),
                 ..StaleFacts::default()
             },
-            (None, None) => pooldeck_client::stale_before_preview(snapshot, request, ctx.now()),
+            (None, None) => std::mem::take(&mut first_facts),
             (None, Some(plan)) => pooldeck_client::stale_for_preview(
                 snapshot,
                 Some(request),

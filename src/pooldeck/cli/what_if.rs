@@ -1,7 +1,7 @@
 //! `pooldeck what-if`: predicts the effect of failed servers or zones on each pool.
 
 use clap::{ArgGroup, Args};
-use pooldeck_client::{MAX_FACTS_AGE, stale_workloads};
+use pooldeck_client::{MAX_FACTS_AGE, stale_for_failure};
 use pooldeck_state::status::{
     Health,
     format::count,
@@ -9,7 +9,9 @@ use pooldeck_state::status::{
 };
 
 use super::{
-    CliContext, CliExit, CliResult, operation, preview, session,
+    CliContext, CliExit, CliResult,
+    early_preview::EarlyPreview,
+    operation, preview, session,
     style::{OutputStyle, StyledLine, Tone},
     what_if_drain::{self, DrainArgs},
 };
@@ -36,9 +38,15 @@ fn predict_failure(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
     let opened = session::open(ctx)?;
 
     let failed = failure.resolve(&status)?;
-    let stale = stale_workloads(&status.snapshot, &failed, MAX_FACTS_AGE, ctx.now());
-    if status.is_captain_running(ctx.now()) && operation::refresh(ctx, &opened, stale)? {
-        status = opened.status()?;
+    let stale = stale_for_failure(&status.snapshot, &failed, MAX_FACTS_AGE, ctx.now());
+    if status.is_captain_running(ctx.now()) {
+        let early = EarlyPreview::new(ctx, &status.snapshot, &stale, |style| {
+            let result = WhatIf::new(&status, failure, ctx.now()).ok()?;
+            Some(lines(ctx, failure, &result, style))
+        });
+        if EarlyPreview::show_during(early, ctx, |ctx| operation::refresh(ctx, &opened, stale))? {
+            status = opened.status()?;
+        }
     }
     let result = WhatIf::new(&status, failure, ctx.now())?;
 
@@ -55,6 +63,16 @@ fn predict_failure(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
     }
 
     let style = OutputStyle::detect(&std::io::stdout());
+    ctx.print_styled(&lines(ctx, failure, &result, style))?;
+    Ok(CliExit::Success)
+}
+
+fn lines(
+    ctx: &CliContext<'_>,
+    failure: &Failure,
+    result: &WhatIf,
+    style: OutputStyle,
+) -> Vec<StyledLine> {
     let servers = count(result.failed.len(), "server");
     let mut lines = vec![vec![
         (Tone::Bold, format!("If {}", failure.describe())),
@@ -71,8 +89,7 @@ fn predict_failure(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
             style,
         ));
     }
-    ctx.print_styled(&lines)?;
-    Ok(CliExit::Success)
+    lines
 }
 
 fn finding_lines(findings: Vec<(Health, String)>, style: OutputStyle) -> Vec<StyledLine> {

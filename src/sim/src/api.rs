@@ -19,7 +19,7 @@ use pooldeck_model::{
         cluster_health::WarningEvent,
         pods::Resources,
         pool_usage::{SAMPLE_INTERVAL, UsageSample},
-        replacement::{ReplacementCheck, ReplacementFinding},
+        replacement::{CheckPurpose, ReplacementCheck, ReplacementFinding},
         scheduling::{HOSTNAME_LABEL, Labels},
     },
     pool::labels::MANAGED_ANNOTATION,
@@ -157,7 +157,7 @@ fn snapshot(
 /// Answers the checks that are due.
 fn check_replacements(cluster: &SimCluster, checks: &mut CheckQueue, now: Timestamp) {
     checks.expire(now);
-    for (workload, at) in checks.take_due() {
+    for (workload, demand) in checks.take_due() {
         let mut findings = Vec::new();
         if let Some(problem) = cluster
             .replacement_problems
@@ -170,9 +170,9 @@ fn check_replacements(cluster: &SimCluster, checks: &mut CheckQueue, now: Timest
             });
         }
         checks.record(ReplacementCheck {
-            workload,
-            at,
             findings,
+            skips_eviction: demand.purpose == CheckPurpose::Failure,
+            ..ReplacementCheck::passed(workload, demand.since)
         });
     }
 }

@@ -246,6 +246,21 @@ fn budget_of_an_operator_is_unknown_instead_of_blocking() {
 }
 
 #[test]
+fn deferred_eviction_blocks_unless_an_operator_may_allow_it() {
+    let deferred = |api_version, kind| {
+        let problem = ReplacementProblem::EvictionDeferred("migrating".to_owned());
+        let fixture = with_problem(&[owned_by(api_version, kind, "vm")], "vm", problem);
+        row(&fixture, &maintain("s03"))
+    };
+
+    assert_eq!(
+        deferred("kubevirt.io/v1", "VirtualMachineInstance"),
+        "? Uncertain: its operator must allow the eviction: migrating"
+    );
+    assert!(deferred("apps/v1", "StatefulSet").starts_with("▲ Blocked: migrating"));
+}
+
+#[test]
 fn writable_host_path_is_data_unless_it_holds_sockets_or_logs() {
     for (path, mark) in [
         ("/usr/share/elasticsearch/data", '✕'),

@@ -72,6 +72,28 @@ async fn only_affected_workloads_are_checked_and_a_new_captain_checks_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn preview_reuses_a_passed_check_but_its_confirmation_does_not() {
+    let site = site();
+    site.captain();
+    let request = removal(&site.workers("web")[0]);
+    site.plan(&request).await.unwrap();
+    let stale =
+        || pooldeck_client::stale_before_preview(&site.snapshot(), &request, site.sim.clock.now());
+    site.submit(CommandKind::Refresh(stale())).await;
+
+    site.idle_for(Duration::from_mins(2)).await;
+    add_quota(&site);
+    assert!(stale().workloads_on.is_empty());
+
+    let plan = site.plan(&request).await.unwrap();
+    let confirm = site.with_pool_name(CommandKind::Confirm(Box::new(plan)));
+    let CommandResult::Rejected(error) = site.submit(confirm).await else {
+        panic!("the run started");
+    };
+    assert!(error.summary().contains("failed quota: team"), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn autoscale_keeps_a_worker_until_its_pods_would_be_admitted() {
     let site = site();
     add_quota(&site);

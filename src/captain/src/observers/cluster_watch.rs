@@ -16,7 +16,7 @@ use pooldeck_external::{
 };
 use pooldeck_model::{
     FileLocation, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
-    error::truncate, pool::labels::LabelSelector,
+    cluster::replacement::CheckDemand, error::truncate, pool::labels::LabelSelector,
 };
 use pooldeck_planner::plan::RunsOn;
 use pooldeck_state::{
@@ -82,7 +82,7 @@ impl ClusterWatches {
         }
     }
 
-    /// Requests a check of each workload on `servers` that has none from `since` or later. Returns
+    /// Requests a check of each workload on `servers` that has none that meets `demand`. Returns
     /// whether nothing remains to wait for.
     ///
     /// A request is lost if its watch is busy or restarts, so call this until it returns `true`.
@@ -90,7 +90,7 @@ impl ClusterWatches {
         &self,
         state: &CaptainState,
         servers: &BTreeSet<ServerName>,
-        since: Timestamp,
+        demand: CheckDemand,
     ) -> bool {
         let Snapshot {
             fleet, observed, ..
@@ -104,7 +104,7 @@ impl ClusterWatches {
             let members = servers
                 .iter()
                 .filter(|server| pool.members.contains_key(*server));
-            let unchecked = cluster.unchecked_workloads(members, since);
+            let unchecked = cluster.unchecked_workloads(members, demand);
             if unchecked.is_empty() {
                 continue;
             }
@@ -112,10 +112,7 @@ impl ClusterWatches {
             is_complete = false;
             if let Some(watch) = self.running.get(name) {
                 let workloads = unchecked.into_iter().cloned().collect();
-                drop(watch.checks.try_send(CheckRequest {
-                    workloads,
-                    at: since,
-                }));
+                drop(watch.checks.try_send(CheckRequest { workloads, demand }));
             }
         }
         is_complete

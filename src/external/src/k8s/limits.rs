@@ -26,6 +26,9 @@ const MAX_WATCH_BYTES: usize = 80 << 20;
 /// Limit on the incomplete responses of a pool's polls. The metrics of 30,000 pods take about 20 MiB.
 const MAX_POLL_BYTES: usize = 32 << 20;
 
+/// Limit on the incomplete responses of lists that only save other requests.
+const MAX_OPTIONAL_LIST_BYTES: usize = 8 << 20;
+
 /// Limit on the estimated size of one decoded response. A typical pod takes 125 KiB.
 const MAX_DECODED_BYTES: usize = 128 << 20;
 
@@ -52,6 +55,12 @@ pub(super) fn for_watches(client: Client) -> (Client, Violation) {
 /// separate, so that a large poll cannot make a watch fail.
 pub(super) fn for_polls(client: Client) -> Client {
     bounded(client, MAX_POLL_BYTES, None)
+}
+
+/// Returns a client that can use only a part of the budget of `client`, which is one for polls. A huge
+/// list then fails before it makes other requests fail.
+pub(super) fn for_optional_lists(client: Client) -> Client {
+    bounded(client, MAX_OPTIONAL_LIST_BYTES, None)
 }
 
 fn bounded(client: Client, max_bytes: usize, violation: Option<Violation>) -> Client {

@@ -32,6 +32,7 @@ mod pods;
 pub mod recording;
 pub mod replacements;
 mod requests;
+mod retries;
 mod serving_requests;
 pub mod session;
 pub mod snapshot;

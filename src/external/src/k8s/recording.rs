@@ -127,7 +127,8 @@ impl Recording {
         };
 
         match *within_group {
-            [resource] => Ok(self.list(resource, query)),
+            // Only the watch lists in pages. A check must not take a missing kind for an empty one.
+            [resource] if parameter(query, "limit").is_some() => Ok(self.list(resource, query)),
             ["namespaces", namespace, resource, name] => self.get(resource, namespace, name),
             _ => Err(StatusCode::FORBIDDEN),
         }

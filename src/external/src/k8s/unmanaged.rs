@@ -8,7 +8,8 @@ use kube::{
     config::{KubeConfigOptions, Kubeconfig},
 };
 use pooldeck_model::{
-    ClusterStatus, Diagnostic, ErrorKind, ServerName, cluster::replacement::ReplacementProblem,
+    ClusterStatus, Diagnostic, ErrorKind, ServerName,
+    cluster::replacement::{CheckDemand, CheckPurpose, ReplacementProblem},
     pool::patching::PatchingSettings,
 };
 use tokio::{
@@ -20,6 +21,7 @@ use super::{
     lists::Lists,
     recording::Recording,
     replacements::CheckRequest,
+    retries,
     watch::{self, Purpose},
 };
 
@@ -96,17 +98,17 @@ impl Observation {
         settings: &PatchingSettings,
         node: &str,
     ) -> Result<Self, String> {
-        let started = Timestamp::now();
+        let demand = CheckDemand::new(CheckPurpose::Preview, Timestamp::now());
         let server = ServerName::of_node(node);
         let (checks, mut requests) = mpsc::channel(1);
         let (sender, mut latest) = channel(Self::default());
 
         let mut on_update = |status: ClusterStatus, lists: &Lists| {
             // Repeated for each snapshot, because a new pod may have arrived.
-            let unchecked = status.unchecked_workloads(&server, started);
+            let unchecked = status.unchecked_workloads(&server, demand);
             drop(checks.try_send(CheckRequest {
                 workloads: unchecked.into_iter().cloned().collect(),
-                at: started,
+                demand,
             }));
             sender.send_replace(Self {
                 status,
@@ -117,8 +119,7 @@ impl Observation {
         let purpose = Purpose::Preview(settings);
         let watch = watch::follow(client, purpose, || true, &mut requests, &mut on_update);
 
-        let is_complete =
-            |seen: &Self| seen.status.unchecked_workloads(&server, started).is_empty();
+        let is_complete = |seen: &Self| seen.status.unchecked_workloads(&server, demand).is_empty();
         let complete = async {
             // The sender outlives this future, and the checks that time out stay unchecked.
             drop(latest.changed().await);
@@ -154,7 +155,7 @@ async fn load_client(path: &Path) -> Result<Client, Box<dyn Error>> {
     let mut config =
         Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     config.connect_timeout = Some(TCP_TIMEOUT);
-    Ok(Client::try_from(config)?)
+    Ok(retries::client(config)?)
 }
 
 /// Formats an error with those of its sources that it does not quote already.

@@ -42,6 +42,7 @@ use super::{
     owners::{CachedOwners, summarize_owner},
     pods,
     replacements::{CheckRequests, Checker},
+    retries,
     session::Session,
     snapshot, usage, volumes,
     warnings::WarningCache,
@@ -178,7 +179,7 @@ impl ClusterApi for KubeApi {
 async fn connect(mut config: Config, port: u16) -> Result<Client, String> {
     let url = format!("https://127.0.0.1:{port}").parse();
     config.cluster_url = url.map_err(|_| "invalid tunnel URL".to_owned())?;
-    let client = Client::try_from(config).map_err(|error| error.to_string())?;
+    let client = retries::client(config).map_err(|error| error.to_string())?;
     ping(&limits::for_polls(client.clone())).await?;
     Ok(client)
 }
@@ -401,7 +402,7 @@ pub(super) async fn follow(
         }
 
         let mut status = caches.status(objects, purpose.settings(), state.observed_at);
-        status.replacements = checker.queue.results();
+        status.replacements = checker.results(objects);
         status.addons.clone_from(&addons);
         if let Some(backends) = &backends {
             backends.record(&mut status);

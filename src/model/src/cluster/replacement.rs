@@ -23,6 +23,65 @@ pub struct ReplacementCheck {
     /// Empty if every pod can be evicted and replaced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub findings: Vec<ReplacementFinding>,
+    /// The check was made for a failure, so it does not show whether the pods can be evicted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skips_eviction: bool,
+    /// The workload now has a pod of a revision that was not checked.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_new_revision: bool,
+}
+
+/// What a check is needed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckPurpose {
+    /// The prediction of a failure, which evicts nothing.
+    Failure,
+    /// The preview of a drain.
+    Preview,
+    /// The start of a drain, for which no earlier check is reused.
+    Run,
+}
+
+/// Which checks are good enough for a caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckDemand {
+    pub purpose: CheckPurpose,
+    /// Any check from this time or later is recent enough.
+    pub since: Timestamp,
+}
+
+impl CheckDemand {
+    pub const fn new(purpose: CheckPurpose, since: Timestamp) -> Self {
+        Self { purpose, since }
+    }
+
+    pub fn is_met_by(self, check: &ReplacementCheck) -> bool {
+        if check.skips_eviction && self.purpose != CheckPurpose::Failure {
+            return false;
+        }
+        if self.since <= check.at {
+            return true;
+        }
+
+        // A check with a finding is always repeated, because the operator may have just fixed its cause.
+        self.purpose != CheckPurpose::Run
+            && check.findings.is_empty()
+            && !check.has_new_revision
+            && self.since.duration_since(check.at) < CHECK_LIFETIME
+    }
+}
+
+impl ReplacementCheck {
+    /// Returns a complete check without findings.
+    pub const fn passed(workload: Workload, at: Timestamp) -> Self {
+        Self {
+            workload,
+            at,
+            findings: Vec::new(),
+            skips_eviction: false,
+            has_new_revision: false,
+        }
+    }
 }
 
 /// A problem, and the pods that have it.
@@ -40,6 +99,8 @@ pub struct ReplacementFinding {
 pub enum ReplacementProblem {
     /// An admission webhook or policy refuses the eviction.
     EvictionRefused(String),
+    /// An admission webhook refuses the eviction for now, with status 429.
+    EvictionDeferred(String),
     /// The controller would create no new pod.
     NotRecreated(String),
     /// The Job fails if more than `retries` of its pods are evicted.
@@ -63,11 +124,11 @@ impl ClusterStatus {
         self.replacements.get(index.ok()?)
     }
 
-    /// Returns the workloads on `servers` that can be checked, and have no check from `since` or later.
+    /// Returns the workloads on `servers` that can be checked, and have no check that meets `demand`.
     pub fn unchecked_workloads<'a>(
         &self,
         servers: impl IntoIterator<Item = &'a ServerName>,
-        since: Timestamp,
+        demand: CheckDemand,
     ) -> BTreeSet<&Workload> {
         let ids: BTreeSet<_> = servers
             .into_iter()
@@ -78,12 +139,12 @@ impl ClusterStatus {
         let mut unchecked = BTreeSet::new();
         for template in ids.into_iter().map(|id| &self.templates[id]) {
             let workload = &template.workload;
-            if !template.is_evictable() || !workload.has_built_in_controller() {
+            if !template.is_evictable() || workload.is_bare_pod() {
                 continue;
             }
 
             let check = self.replacement_check(workload);
-            if check.is_none_or(|check| check.at < since) {
+            if check.is_none_or(|check| !demand.is_met_by(check)) {
                 unchecked.insert(workload);
             }
         }
@@ -93,12 +154,45 @@ impl ClusterStatus {
     /// Records a passed check for every workload. For tests, benchmarks and the demo's history.
     pub fn with_passed_checks(mut self, at: Timestamp) -> Self {
         let workloads: BTreeSet<_> = self.templates.iter().map(|pod| &pod.workload).collect();
-        let checks = workloads.into_iter().map(|workload| ReplacementCheck {
-            workload: workload.clone(),
-            at,
-            findings: Vec::new(),
-        });
+        let checks = workloads
+            .into_iter()
+            .map(|workload| ReplacementCheck::passed(workload.clone(), at));
         self.replacements = checks.collect::<Vec<_>>().into();
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_preview_reuses_a_check_and_only_one_that_passed_for_the_same_pods() {
+        use CheckPurpose::{Failure, Preview, Run};
+
+        let at = Timestamp::UNIX_EPOCH;
+        let met = |check: &ReplacementCheck, minutes| {
+            let since = at + SignedDuration::from_mins(minutes);
+            [Failure, Preview, Run].map(|purpose| CheckDemand::new(purpose, since).is_met_by(check))
+        };
+        let passed = ReplacementCheck::passed(Workload::default(), at);
+        assert_eq!(met(&passed, 0), [true; 3]);
+        assert_eq!(met(&passed, 4), [true, true, false]);
+        assert_eq!(met(&passed, 5), [false; 3]);
+
+        let mut changed = passed.clone();
+        changed.has_new_revision = true;
+        assert_eq!(met(&changed, 4), [false; 3]);
+
+        let mut partial = passed.clone();
+        partial.skips_eviction = true;
+        assert_eq!(met(&partial, 0), [true, false, false]);
+
+        let mut failed = passed;
+        failed.findings.push(ReplacementFinding {
+            problem: ReplacementProblem::Rejected(String::new()),
+            pods: None,
+        });
+        assert_eq!(met(&failed, 4), [false; 3]);
     }
 }

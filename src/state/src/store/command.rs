@@ -15,6 +15,7 @@ use pooldeck_model::{
     addon::{AddonDefinition, AddonName, Assignment},
     auth::{access::AccessChange, token::Token},
     cluster::logs::LogRequest,
+    cluster::replacement::CheckPurpose,
     host::{power::PowerAction, vm::VmCommand},
     name::TokenName,
 };
@@ -414,9 +415,20 @@ pub struct StaleFacts {
     pub servers: BTreeSet<ServerName>,
     /// The members for whose workloads the API server is asked whether their pods would be replaced.
     pub workloads_on: BTreeSet<ServerName>,
+    /// Those members fail instead of being drained, so no eviction is checked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_failure: bool,
 }
 
 impl StaleFacts {
+    pub const fn check_purpose(&self) -> CheckPurpose {
+        if self.is_failure {
+            CheckPurpose::Failure
+        } else {
+            CheckPurpose::Preview
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.servers.is_empty() && self.workloads_on.is_empty()
     }
@@ -431,6 +443,7 @@ impl StaleFacts {
         Self {
             servers: &self.servers - &other.servers,
             workloads_on: &self.workloads_on - &other.workloads_on,
+            is_failure: self.is_failure,
         }
     }
 

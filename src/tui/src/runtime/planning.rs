@@ -57,7 +57,7 @@ pub(super) fn what_if(
     let result = WhatIf::new(status, failure, now)?;
 
     refresh(store, status, operator, now, |max_age| {
-        pooldeck_client::stale_workloads(&status.snapshot, &result.failed, max_age, now)
+        pooldeck_client::stale_for_failure(&status.snapshot, &result.failed, max_age, now)
     });
     Ok(Arc::new(result))
 }

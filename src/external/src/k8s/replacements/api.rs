@@ -3,16 +3,21 @@
 //! Objects are handled as JSON. A typed pod would drop the fields of newer Kubernetes versions, and
 //! the API server would then judge a different pod.
 
-use std::fmt::Display;
+use std::{fmt::Display, sync::Arc};
 
 use axum::http::{Request, header, request::Builder};
-use kube::{Client, core::Status};
+use kube::{Client, client::Body, core::Status};
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
 
-use super::Checked;
+use super::{
+    Checked,
+    allowance::Allowance,
+    batch::{Batch, Source},
+    memo::Memo,
+};
 use crate::k8s::backends::printable;
 
 /// Makes the API server omit everything but `metadata`. It has no fallback to the whole object.
@@ -26,18 +31,24 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 const MAX_VALUES: usize = 8000;
 
 const FORBIDDEN: u16 = 403;
+const TOO_MANY_REQUESTS: u16 = 429;
 
 /// Asks whether the caller is authorized. Every account may create one, and it is not stored.
 const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 
-/// A client for one namespace.
+/// A client for the checks of one batch in one namespace.
 pub(super) struct Namespace {
     client: Client,
-    name: String,
+    pub name: String,
+    pub batch: Arc<Batch>,
+    pub allowance: Arc<Allowance>,
+    /// The doubt about each object that pods refer to, or the problem with it.
+    pub references: Memo<Checked<Option<String>>>,
+    authorizations: Memo<Checked<bool>>,
 }
 
 /// What a dry run does to pods, in the terms of authorization.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Hash)]
 struct Action<'a> {
     verb: &'static str,
     subresource: &'static str,
@@ -66,6 +77,11 @@ pub(super) enum Response {
 pub(super) struct Refusal(pub Box<Status>);
 
 impl Refusal {
+    /// Returns whether the request may be repeated, as opposed to being denied outright.
+    pub fn is_temporary(&self) -> bool {
+        self.0.code == TOO_MANY_REQUESTS
+    }
+
     /// Returns the message without the pod's generated name, which differs in every dry run.
     pub fn reason(&self) -> String {
         let Status {
@@ -86,10 +102,31 @@ impl Refusal {
 }
 
 impl Namespace {
-    pub fn new(client: Client, name: &str) -> Self {
+    pub fn new(client: Client, name: &str, batch: Arc<Batch>, allowance: Arc<Allowance>) -> Self {
         Self {
             client,
             name: name.to_owned(),
+            batch,
+            allowance,
+            references: Memo::new(),
+            authorizations: Memo::new(),
+        }
+    }
+
+    /// Like [`Self::get`], but without a request of its own if the batch has listed `source`.
+    pub async fn get_listed(&self, source: &Source, name: &str) -> Checked<Option<Value>> {
+        let path = format!("{}/{name}", self.name);
+        if let Some(json) = self.batch.find(source, &path).await {
+            return parse(json).map(Some);
+        }
+
+        match source {
+            Source::PodsOn(_) => self.get("v1", "pods", name).await,
+            Source::Controllers {
+                api_version,
+                plural,
+                ..
+            } => self.get(api_version, plural, name).await,
         }
     }
 
@@ -147,11 +184,7 @@ impl Namespace {
     }
 
     fn path(&self, api_version: &str, plural: &str) -> String {
-        let root = if api_version == "v1" { "api" } else { "apis" };
-        format!(
-            "/{root}/{api_version}/namespaces/{}/{plural}",
-            byte_serialize(self.name.as_bytes()).collect::<String>()
-        )
+        collection_path(api_version, plural, &self.name)
     }
 
     /// Returns the path of an object. Kubernetes does not validate every reference, and the
@@ -163,7 +196,7 @@ impl Namespace {
         Ok(format!(
             "{}/{}",
             self.path(api_version, plural),
-            byte_serialize(name.as_bytes()).collect::<String>()
+            encode(name)
         ))
     }
 
@@ -191,7 +224,8 @@ impl Namespace {
         };
 
         // Authorization and admission refuse with the same status, but only admission judges the pod.
-        if status.code == FORBIDDEN && !self.is_authorized(action).await? {
+        let is_authorized = self.authorizations.get(action, self.is_authorized(action));
+        if status.code == FORBIDDEN && !is_authorized.await? {
             let requests = action.description.to_owned();
             return Err(ReplacementProblem::NotPermitted(requests));
         }
@@ -224,15 +258,42 @@ impl Namespace {
 
     /// Returns the response's object, or its status if the API server reports an error.
     async fn send(&self, request: Builder, body: Vec<u8>) -> Checked<Result<Value, Box<Status>>> {
-        let request = request.body(body).map_err(not_checked)?;
+        self.allowance.spend()?;
+        let request = request.body(Body::from(body)).map_err(not_checked)?;
 
         // `Client::request` would log a body that it cannot decode, and a pod can contain secrets.
-        match self.client.request_text(request).await {
-            Ok(text) => Ok(Ok(parse(&text)?)),
-            Err(kube::Error::Api(status)) => Ok(Err(status)),
-            Err(error) => Err(not_checked(error)),
+        let response = self.client.send(request).await.map_err(not_checked)?;
+        let (head, body) = response.into_parts();
+        let body = body.collect_bytes().await.map_err(not_checked)?;
+        let text = String::from_utf8_lossy(&body);
+        if head.status.is_success() {
+            return Ok(Ok(parse(&text)?));
         }
+
+        // A proxy, or an API server that throttles, answers in plain text.
+        let status =
+            serde_json::from_str(&text).unwrap_or_else(|_| Status::failure(text.trim(), ""));
+
+        // Throttling has the status of a webhook that defers an eviction, but always this header too.
+        if head.headers.contains_key(header::RETRY_AFTER) {
+            return Err(not_checked(&status.message));
+        }
+        Ok(Err(status.with_code(head.status.as_u16()).boxed()))
     }
+}
+
+/// Returns the path of a resource in a namespace.
+pub(super) fn collection_path(api_version: &str, plural: &str, namespace: &str) -> String {
+    let root = if api_version == "v1" { "api" } else { "apis" };
+    format!(
+        "/{root}/{api_version}/namespaces/{}/{plural}",
+        encode(namespace)
+    )
+}
+
+/// Encodes a name for a URL.
+pub(super) fn encode(name: &str) -> String {
+    byte_serialize(name.as_bytes()).collect()
 }
 
 /// Parses a response, unless it is large enough to harm the captain.
@@ -267,6 +328,11 @@ fn is_refusal(status: &Status) -> bool {
     let details = status.details.as_ref();
     match status.code {
         400 | FORBIDDEN | 422 => true,
+        // A PodDisruptionBudget names itself as the cause, and is judged from the snapshot.
+        TOO_MANY_REQUESTS => details.is_none_or(|details| {
+            let mut causes = details.causes.iter();
+            causes.all(|cause| cause.reason != "DisruptionBudget")
+        }),
         // A webhook that fails closed gives a cause. An error of etcd gives none.
         500 => details.is_some_and(|details| !details.causes.is_empty()),
         _ => false,

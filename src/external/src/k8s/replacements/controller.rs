@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::{
     Checked,
     api::{self, Namespace, items},
+    batch::Source,
     job,
 };
 
@@ -32,6 +33,29 @@ enum Kind {
     ReplicationController,
     StatefulSet,
     Job,
+}
+
+/// The built-in controllers: their kind as in an owner reference, their API version and their resource.
+const BUILT_IN: [(Kind, &str, &str, &str); 4] = [
+    (Kind::ReplicaSet, "ReplicaSet", "apps/v1", "replicasets"),
+    (Kind::StatefulSet, "StatefulSet", "apps/v1", "statefulsets"),
+    (Kind::Job, "Job", "batch/v1", "jobs"),
+    (
+        Kind::ReplicationController,
+        "ReplicationController",
+        "v1",
+        "replicationcontrollers",
+    ),
+];
+
+/// Returns the list of a namespace's controllers of one kind, or `None` if that is not built in.
+pub(super) fn source(kind: &str, namespace: &str) -> Option<Source> {
+    let (_, _, api_version, plural) = BUILT_IN.into_iter().find(|(_, name, ..)| *name == kind)?;
+    Some(Source::Controllers {
+        api_version,
+        plural,
+        namespace: namespace.to_owned(),
+    })
 }
 
 /// The object that directly controls a pod. For a Deployment, that is one of its `ReplicaSet`s.
@@ -71,21 +95,16 @@ impl Controller {
                 "it has no controller".to_owned(),
             ));
         };
-        let (kind, plural) = match (owner.api_version.as_str(), owner.kind.as_str()) {
-            ("apps/v1", "ReplicaSet") => (Kind::ReplicaSet, "replicasets"),
-            ("apps/v1", "StatefulSet") => (Kind::StatefulSet, "statefulsets"),
-            ("batch/v1", "Job") => (Kind::Job, "jobs"),
-            ("v1", "ReplicationController") => {
-                (Kind::ReplicationController, "replicationcontrollers")
-            }
-            _ => {
-                return Err(api::uncertain(
-                    "its operator decides whether it is recreated",
-                ));
-            }
+        let built_in = BUILT_IN.into_iter().find(|(_, name, api_version, _)| {
+            *name == owner.kind && *api_version == owner.api_version
+        });
+        let Some(((kind, ..), source)) = built_in.zip(source(&owner.kind, &namespace.name)) else {
+            return Err(api::uncertain(
+                "its operator decides whether it is recreated",
+            ));
         };
 
-        let object = match namespace.get(&owner.api_version, plural, &owner.name).await {
+        let object = match namespace.get_listed(&source, &owner.name).await {
             // Many Jobs do not survive an eviction, so this is a doubt about this very workload.
             Err(ReplacementProblem::NotPermitted(_)) if kind == Kind::Job => {
                 return Err(api::uncertain("the retries of its Job are unknown"));

@@ -9,15 +9,24 @@
 //! 4. compares it with the running pod, on which the scheduling prediction is based (`difference`); and
 //! 5. looks up the objects that it refers to (`references`).
 //!
-//! A dry run passes through admission, but stores nothing.
+//! A dry run passes through admission, but stores nothing. An operator's pod gets only the first step.
+//!
+//! Checks that start together share their reads (`batch`, `memo`), so that most need only the request
+//! of step 3. Each namespace has a limited `allowance`.
 
+mod allowance;
 mod api;
+mod batch;
 mod controller;
 mod difference;
+mod groups;
 mod job;
+mod memo;
 mod queue;
 mod quota;
 mod references;
+#[cfg(test)]
+mod request_tests;
 #[cfg(test)]
 mod tests;
 
@@ -28,16 +37,14 @@ use std::{
     time::Duration,
 };
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Client, ResourceExt};
 use pooldeck_model::cluster::{
-    replacement::{ReplacementCheck, ReplacementFinding, ReplacementProblem},
+    replacement::{CheckPurpose, ReplacementCheck, ReplacementFinding, ReplacementProblem},
     scheduling::Workload,
 };
 use serde_json::Value;
 use tokio::{
-    sync::Semaphore,
     task::JoinSet,
     time::{Instant, timeout},
 };
@@ -46,16 +53,13 @@ use tracing::Instrument;
 pub(super) use self::controller::revision;
 pub use self::queue::{CheckQueue, CheckRequest, CheckRequests};
 use self::{
+    allowance::Allowances,
     api::{Namespace, Response, if_permitted},
+    batch::{Batch, Lister, Source},
     controller::Controller,
+    groups::PodGroup,
 };
-use super::{
-    pdb::{self, Eviction},
-    snapshot::CachedObjects,
-};
-
-/// How many pods of a pool are checked at a time.
-const CONCURRENT_PODS: usize = 8;
+use super::snapshot::CachedObjects;
 
 /// Exceeds the default `timeoutSeconds` of a webhook, so that the API server usually names it.
 const POD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -70,7 +74,10 @@ type Checked<T> = Result<T, ReplacementProblem>;
 pub(super) struct Checker {
     pub queue: CheckQueue,
     client: Client,
-    slots: Arc<Semaphore>,
+    lister: Lister,
+    allowances: Allowances,
+    /// The revisions that the latest check of each workload covers.
+    revisions: BTreeMap<Workload, BTreeSet<u64>>,
     /// Tasks, because the watch itself is busy for most of each second in a large cluster.
     running: JoinSet<ReplacementCheck>,
     /// When the checker last stopped being idle, and how many workloads it has finished since.
@@ -78,13 +85,12 @@ pub(super) struct Checker {
     finished: usize,
 }
 
-/// The pods of a workload that were created alike.
-struct PodGroup {
-    /// The name of the pod that is checked.
-    sample: String,
-    /// A PodDisruptionBudget forbids the sample's eviction, which the snapshot already reports.
-    is_blocked: bool,
-    pods_by_node: BTreeMap<String, u32>,
+/// Which steps the check of a workload has.
+#[derive(Clone, Copy)]
+struct Scope {
+    evicts: bool,
+    /// The controller is built in, so that the pod that it would create is known.
+    replaces: bool,
 }
 
 /// How the API server admits a replacement.
@@ -99,8 +105,10 @@ impl Checker {
     pub fn new(client: Client) -> Self {
         Self {
             queue: CheckQueue::default(),
+            lister: Lister::new(client.clone()),
             client,
-            slots: Semaphore::new(CONCURRENT_PODS).into(),
+            allowances: Allowances::new(),
+            revisions: BTreeMap::new(),
             running: JoinSet::new(),
             busy_since: Instant::now(),
             finished: 0,
@@ -122,21 +130,60 @@ impl Checker {
             self.finished = 0;
         }
 
-        let mut groups = group_pods(objects, &due.keys().collect());
-        for (workload, at) in due {
+        let mut batch = Batch::new(self.lister.clone());
+        let mut groups = groups::group_pods(objects, &due.keys().collect(), &mut batch);
+        let batch = Arc::new(batch);
+
+        self.allowances.prune();
+        let mut namespaces = BTreeMap::new();
+        for (workload, demand) in due {
             let groups = groups.remove(&workload).unwrap_or_default();
-            let namespace = Namespace::new(self.client.clone(), &workload.namespace);
-            let slots = Arc::clone(&self.slots);
+            self.revisions
+                .insert(workload.clone(), groups.keys().copied().collect());
+
+            let name = &workload.namespace;
+            let namespace = namespaces.entry(name.clone()).or_insert_with(|| {
+                let allowance = self.allowances.of(name);
+                Arc::new(Namespace::new(
+                    self.client.clone(),
+                    name,
+                    Arc::clone(&batch),
+                    allowance,
+                ))
+            });
+            let namespace = Arc::clone(namespace);
+
+            let scope = Scope {
+                evicts: demand.purpose != CheckPurpose::Failure,
+                replaces: workload.has_built_in_controller(),
+            };
             let check = async move {
                 let groups = groups.into_values().collect();
                 ReplacementCheck {
-                    workload,
-                    at,
-                    findings: check_groups(&namespace, &slots, groups).await,
+                    findings: check_groups(&namespace, scope, groups).await,
+                    skips_eviction: !scope.evicts,
+                    ..ReplacementCheck::passed(workload, demand.since)
                 }
             };
             self.running.spawn(check.in_current_span());
         }
+    }
+
+    /// Returns the results, after marking those whose workload has a pod of a new revision.
+    pub fn results(&mut self, objects: CachedObjects<'_>) -> Arc<Vec<ReplacementCheck>> {
+        if self.is_idle() {
+            self.revisions
+                .retain(|workload, _| self.queue.has_result(workload));
+        }
+
+        for pod in groups::evictable(objects) {
+            if let Some(revisions) = self.revisions.get(pod.workload)
+                && !revisions.contains(&pod.revision)
+            {
+                self.queue.record_new_revision(pod.workload);
+            }
+        }
+        self.queue.results()
     }
 
     /// Waits for a check, and records all that have finished. Returns `None` at once if none is running.
@@ -163,47 +210,15 @@ impl Checker {
     }
 }
 
-/// Groups the scheduled pods of each of `workloads` by their [`revision`].
-fn group_pods<'a>(
-    objects: CachedObjects<'a>,
-    workloads: &BTreeSet<&Workload>,
-) -> BTreeMap<&'a Workload, BTreeMap<u64, PodGroup>> {
-    let mut groups: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-    for (path, pod) in objects.pods {
-        let workload = &pod.template.workload;
-        let (Some(node), Some(info)) = (&pod.node, &pod.eviction) else {
-            continue;
-        };
-        if !workloads.contains(workload) {
-            continue;
-        }
-
-        let revisions = groups.entry(workload).or_default();
-        let group = revisions.entry(info.revision).or_insert_with(|| {
-            let eviction = objects
-                .budgets
-                .map(|budgets| pdb::predict(path, pod, budgets, Timestamp::now()));
-            let (_, name) = path.split_once('/').unwrap_or_default();
-            PodGroup {
-                sample: name.to_owned(),
-                is_blocked: matches!(eviction, Some(Eviction::Blocked(_))),
-                pods_by_node: BTreeMap::new(),
-            }
-        });
-        *group.pods_by_node.entry(node.clone()).or_default() += 1;
-    }
-    groups
-}
-
 /// Checks all groups of one workload, and returns one finding for each distinct problem.
 async fn check_groups(
     namespace: &Namespace,
-    slots: &Semaphore,
+    scope: Scope,
     groups: Vec<PodGroup>,
 ) -> Vec<ReplacementFinding> {
     let checks = groups
         .iter()
-        .map(|group| check_group(namespace, slots, group));
+        .map(|group| check_group(namespace, scope, group));
     let results = futures::future::join_all(checks).await;
 
     let mut findings: Vec<ReplacementFinding> = Vec::new();
@@ -236,27 +251,66 @@ async fn check_groups(
 /// Checks the group's sample once a slot is free. A failed check keeps what it has found so far.
 async fn check_group(
     namespace: &Namespace,
-    slots: &Semaphore,
+    scope: Scope,
     group: &PodGroup,
 ) -> Vec<ReplacementProblem> {
-    let _slot = slots.acquire().await;
+    let _slot = namespace.allowance.slot().await;
 
     let mut problems = Vec::new();
-    match timeout(POD_TIMEOUT, check_pod(namespace, group, &mut problems)).await {
+    let check = async {
+        if scope.evicts {
+            problems.extend(check_eviction(namespace, scope, group).await);
+        }
+        if scope.replaces {
+            check_pod(namespace, group, &mut problems).await?;
+        }
+        Checked::Ok(())
+    };
+
+    match timeout(POD_TIMEOUT, Box::pin(check)).await {
         Ok(Ok(())) => (),
         Ok(Err(problem)) => problems.push(problem),
-        Err(_) => problems.push(api::not_checked("the API server did not respond in time")),
+        Err(_) => {
+            namespace.allowance.exhaust();
+            problems.push(api::not_checked("the API server did not respond in time"));
+        }
     }
     problems
 }
 
-/// Adds the problems of the group's sample to `problems`, until one makes the rest irrelevant.
+/// Returns how a webhook or a policy refuses the eviction of the group's sample. Budgets are already known.
+async fn check_eviction(
+    namespace: &Namespace,
+    scope: Scope,
+    group: &PodGroup,
+) -> Option<ReplacementProblem> {
+    // A blocking budget settles the verdict, unless an operator may release it.
+    if (group.is_blocked && scope.replaces) || !namespace.batch.admission_covers_evictions().await {
+        return None;
+    }
+
+    match namespace.try_eviction(&group.sample).await {
+        Ok(Response::Accepted(_)) => None,
+        Ok(Response::Refused(refusal)) if refusal.is_temporary() => {
+            Some(ReplacementProblem::EvictionDeferred(refusal.reason()))
+        }
+        Ok(Response::Refused(refusal)) => {
+            Some(ReplacementProblem::EvictionRefused(refusal.reason()))
+        }
+        // Admission comes first, so this is the budget's answer.
+        Err(ReplacementProblem::Uncertain(_)) if group.is_blocked => None,
+        Err(problem) => Some(problem),
+    }
+}
+
+/// Adds the problems of replacing the group's sample to `problems`, until one makes the rest irrelevant.
 async fn check_pod(
     namespace: &Namespace,
     group: &PodGroup,
     problems: &mut Vec<ReplacementProblem>,
 ) -> Checked<()> {
-    let Some(running_json) = namespace.get("v1", "pods", &group.sample).await? else {
+    let source = Source::PodsOn(group.sample_node.clone());
+    let Some(running_json) = namespace.get_listed(&source, &group.sample).await? else {
         return Err(api::not_checked("its pods changed during the check"));
     };
     let running: Pod = api::decode(&running_json)?;
@@ -273,14 +327,6 @@ async fn check_pod(
         problems.push(api::uncertain(&format!(
             "the finalizer {finalizer} may delay the eviction"
         )));
-    }
-
-    // The dry run finds webhooks and policies that refuse evictions. A blocking budget is already known.
-    if !group.is_blocked {
-        let response = namespace.try_eviction(&group.sample).await;
-        if let Some(Response::Refused(refusal)) = if_permitted(response, problems)? {
-            problems.push(ReplacementProblem::EvictionRefused(refusal.reason()));
-        }
     }
 
     // Admission can add containers and volumes, so the later checks prefer the admitted pod.

@@ -7,16 +7,16 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_model::cluster::{
-    replacement::{CHECK_LIFETIME, ReplacementCheck},
+    replacement::{CHECK_LIFETIME, CheckDemand, CheckPurpose, ReplacementCheck},
     scheduling::Workload,
 };
 use tokio::sync::mpsc;
 
-/// Asks for checks of `workloads` that are no older than `at`. Repeating a request has no effect.
+/// Asks for checks of `workloads` that meet `demand`. Repeating a request has no effect.
 #[derive(Debug, Clone)]
 pub struct CheckRequest {
     pub workloads: Vec<Workload>,
-    pub at: Timestamp,
+    pub demand: CheckDemand,
 }
 
 /// The requests for one pool.
@@ -25,22 +25,22 @@ pub type CheckRequests = mpsc::Receiver<CheckRequest>;
 /// The waiting, running and finished checks of one pool.
 #[derive(Debug, Default)]
 pub struct CheckQueue {
-    waiting: BTreeMap<Workload, Timestamp>,
+    waiting: BTreeMap<Workload, CheckDemand>,
     running: BTreeSet<Workload>,
     results: BTreeMap<Workload, ReplacementCheck>,
 }
 
 impl CheckQueue {
-    /// Queues the workloads that have no result that is recent enough.
+    /// Queues the workloads that have no result that is good enough.
     ///
     /// A workload whose check is running is left out. If that check turns out to be too old, the
     /// captain repeats its request.
     pub fn request(&mut self, request: CheckRequest) {
         for workload in request.workloads {
             let result = self.results.get(&workload);
-            let is_answered = result.is_some_and(|check| request.at <= check.at);
+            let is_answered = result.is_some_and(|check| request.demand.is_met_by(check));
             if !is_answered && !self.running.contains(&workload) {
-                self.waiting.insert(workload, request.at);
+                self.waiting.insert(workload, request.demand);
             }
         }
     }
@@ -57,14 +57,15 @@ impl CheckQueue {
 
         for (workload, check) in &self.results {
             if is_old(check) && !self.running.contains(workload) {
-                self.waiting.insert(workload.clone(), now);
+                let demand = CheckDemand::new(CheckPurpose::Preview, now);
+                self.waiting.insert(workload.clone(), demand);
             }
         }
     }
 
-    /// Returns the workloads to check now, each with the time of its request. The caller must
+    /// Returns the workloads to check now, each with the demand of its request. The caller must
     /// [record](Self::record) a result for each.
-    pub fn take_due(&mut self) -> BTreeMap<Workload, Timestamp> {
+    pub fn take_due(&mut self) -> BTreeMap<Workload, CheckDemand> {
         self.running.extend(self.waiting.keys().cloned());
         std::mem::take(&mut self.waiting)
     }
@@ -72,6 +73,17 @@ impl CheckQueue {
     pub fn record(&mut self, check: ReplacementCheck) {
         self.running.remove(&check.workload);
         self.results.insert(check.workload.clone(), check);
+    }
+
+    pub(super) fn has_result(&self, workload: &Workload) -> bool {
+        self.results.contains_key(workload)
+    }
+
+    /// Keeps previews from reusing the result of `workload`.
+    pub(super) fn record_new_revision(&mut self, workload: &Workload) {
+        if let Some(check) = self.results.get_mut(workload) {
+            check.has_new_revision = true;
+        }
     }
 
     /// Returns the results, sorted by workload.
@@ -92,7 +104,7 @@ mod tests {
         let [broken, healthy] = ["a/broken", "a/healthy"].map(|path| Workload::new("Job", path));
         let request = CheckRequest {
             workloads: vec![broken.clone(), healthy.clone()],
-            at,
+            demand: CheckDemand::new(CheckPurpose::Run, at),
         };
 
         let mut queue = CheckQueue::default();
@@ -107,9 +119,8 @@ mod tests {
         };
         for (workload, findings) in [(broken.clone(), vec![finding]), (healthy, Vec::new())] {
             queue.record(ReplacementCheck {
-                workload,
-                at,
                 findings,
+                ..ReplacementCheck::passed(workload, at)
             });
         }
         queue.request(request);
@@ -117,6 +128,7 @@ mod tests {
 
         queue.expire(at + CHECK_LIFETIME);
         assert_eq!(queue.results().len(), 1);
-        assert_eq!(queue.take_due(), [(broken, at + CHECK_LIFETIME)].into());
+        let demand = CheckDemand::new(CheckPurpose::Preview, at + CHECK_LIFETIME);
+        assert_eq!(queue.take_due(), [(broken, demand)].into());
     }
 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::k8s::{backends::printable, volumes};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 enum Kind {
     ConfigMap,
     Secret,
@@ -34,20 +34,8 @@ pub(super) async fn check(
 ) -> Checked<()> {
     let mut doubts = Vec::new();
     for ((kind, name), keys) in Required::of(spec).0 {
-        let object = match kind {
-            Kind::ConfigMap => namespace.get("v1", "configmaps", name).await,
-            Kind::Secret => namespace.get_secret_metadata(name).await,
-            Kind::PersistentVolumeClaim => {
-                namespace.get("v1", "persistentvolumeclaims", name).await
-            }
-        };
-        let Some(object) = if_permitted(object, problems)? else {
-            continue;
-        };
-        let Some(object) = object else {
-            return Err(cannot_start(kind, name, "does not exist"));
-        };
-        doubts.extend(check_object(kind, name, &keys, &object)?);
+        let result = look_up(namespace, kind, name, &keys).await;
+        doubts.extend(if_permitted(result, problems)?.flatten());
     }
 
     // The kubelet pulls without a missing pull secret, which works only for a public image.
@@ -56,14 +44,42 @@ pub(super) async fn check(
         if name.is_empty() {
             continue;
         }
-        if if_permitted(namespace.get_secret_metadata(name).await, problems)? == Some(None) {
-            doubts.push(format!("the image pull secret {name} does not exist"));
+        match look_up(namespace, Kind::Secret, name, &BTreeSet::new()).await {
+            Err(ReplacementProblem::CannotStart(_)) => {
+                doubts.push(format!("the image pull secret {name} does not exist"));
+            }
+            result => doubts.extend(if_permitted(result, problems)?.flatten()),
         }
     }
 
     doubts.extend(node_dependency(spec));
     problems.extend(doubts.first().map(|doubt| api::uncertain(doubt)));
     Ok(())
+}
+
+/// Fails if an object is missing or unusable. Otherwise returns why it may be unusable.
+///
+/// Pods that need the same keys share the answer. The object itself is not kept, because it can be large.
+async fn look_up(
+    namespace: &Namespace,
+    kind: Kind,
+    name: &str,
+    keys: &BTreeSet<&str>,
+) -> Checked<Option<String>> {
+    let ask = async {
+        let object = match kind {
+            Kind::ConfigMap => namespace.get("v1", "configmaps", name).await?,
+            Kind::Secret => namespace.get_secret_metadata(name).await?,
+            Kind::PersistentVolumeClaim => {
+                namespace.get("v1", "persistentvolumeclaims", name).await?
+            }
+        };
+        let Some(object) = object else {
+            return Err(cannot_start(kind, name, "does not exist"));
+        };
+        check_object(kind, name, keys, &object)
+    };
+    namespace.references.get((kind, name, keys), ask).await
 }
 
 /// Fails if an existing object is unusable. Otherwise returns why it may be.

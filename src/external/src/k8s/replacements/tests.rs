@@ -39,9 +39,7 @@ fn respond(request: &Request<Body>, refusal: Option<&Value>) -> Value {
     }
 
     match path.split('/').collect::<Vec<_>>()[..] {
-        [_, "pods", _, "eviction"] | [_, "configmaps", "kube-root-ca.crt"] => {
-            json!({"data": {"ca.crt": ""}})
-        }
+        [_, "configmaps", "kube-root-ca.crt"] => json!({"data": {"ca.crt": ""}}),
         [namespace, "pods"] => {
             let user = request.headers()["impersonate-user"].to_str().unwrap();
             assert!(user.ends_with("-controller"));
@@ -72,11 +70,16 @@ async fn problems(namespace: &str, refusal: Option<Value>) -> Vec<ReplacementPro
     let pod = recorded(namespace, "pods").remove(0);
     let group = PodGroup {
         sample: pod["metadata"]["name"].as_str().unwrap().to_owned(),
-        is_blocked: false,
-        pods_by_node: BTreeMap::new(),
+        ..PodGroup::default()
     };
-    let namespace = Namespace::new(Client::new(service, "default"), namespace);
-    check_group(&namespace, &Semaphore::new(1), &group).await
+    let client = Client::new(service, "default");
+    let batch = Arc::new(Batch::new(Lister::new(client.clone())));
+    let namespace = Namespace::new(client, namespace, batch, Allowances::new().of(namespace));
+    let scope = Scope {
+        evicts: false,
+        replaces: true,
+    };
+    check_group(&namespace, scope, &group).await
 }
 
 #[tokio::test]

@@ -60,29 +60,32 @@ impl<'a> EvictedPods<'a> {
 
     /// Returns whether the workload can be checked, but has not been.
     pub fn is_unchecked(&self) -> bool {
-        self.workload.has_built_in_controller()
-            && self.status.replacement_check(self.workload).is_none()
+        let check = self.status.replacement_check(self.workload);
+        !self.workload.is_bare_pod()
+            && check.is_none_or(|check| check.skips_eviction && self.is_drained())
     }
 
     /// Returns what is known to endanger the replacement of the pods.
     pub fn concerns(&self) -> Vec<Concern> {
-        let workload = self.workload;
-        if !workload.has_built_in_controller() && !workload.is_bare_pod() {
+        let findings = self.findings().iter();
+        let mut concerns: Vec<_> = findings.filter_map(|finding| self.judge(finding)).collect();
+
+        if self.has_operator() {
             let reason = format!(
                 "the operator of its {} decides whether it is recreated",
-                workload.kind
+                self.workload.kind
             );
-            return vec![Concern::new(
+            concerns.push(Concern::new(
                 WorkloadResult::Uncertain,
                 self.count(),
                 reason,
-            )];
+            ));
         }
+        concerns
+    }
 
-        self.findings()
-            .iter()
-            .filter_map(|finding| self.judge(finding))
-            .collect()
+    fn has_operator(&self) -> bool {
+        !self.workload.has_built_in_controller() && !self.workload.is_bare_pod()
     }
 
     /// Returns why the present state does not show that the replacements would work.
@@ -151,8 +154,18 @@ impl<'a> EvictedPods<'a> {
             ReplacementProblem::LimitedRetries { retries, .. } => {
                 return self.judge_job(pods, *retries);
             }
-            ReplacementProblem::EvictionRefused(_) if !self.is_drained() => return None,
-            ReplacementProblem::EvictionRefused(reason) => {
+            ReplacementProblem::EvictionRefused(_) | ReplacementProblem::EvictionDeferred(_)
+                if !self.is_drained() =>
+            {
+                return None;
+            }
+            // An operator gives this answer both while it moves the pod, and if it never will.
+            ReplacementProblem::EvictionDeferred(reason) if self.has_operator() => (
+                WorkloadResult::Uncertain,
+                &format!("its operator must allow the eviction: {reason}"),
+            ),
+            ReplacementProblem::EvictionRefused(reason)
+            | ReplacementProblem::EvictionDeferred(reason) => {
                 (WorkloadResult::Blocked, &format!("blocked: {reason}"))
             }
             ReplacementProblem::NotRecreated(reason) => (WorkloadResult::Deleted, reason),
