@@ -15,10 +15,12 @@ use pooldeck_external::k8s::{
 use pooldeck_model::{ClusterStatus, Pool, Role, Script, Server};
 use secrecy::SecretString;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 
 /// The number of application pods, excluding those in `kube-system`.
 pub const PODS: usize = 30_000;
 const REPLICAS: usize = 15;
+const WORKLOADS_PER_NAMESPACE: usize = 50;
 const PAGE: usize = 250;
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -52,6 +54,9 @@ const COREDNS: SystemWorkload = SystemWorkload {
 
 /// An API server that the captain reaches directly, instead of through SSH.
 pub struct LocalApi(kube::Config);
+
+/// Restarts the watch, so that the captain forgets its checks.
+pub static RESTART_WATCH: Notify = Notify::const_new();
 
 impl LocalApi {
     /// Uses a real API server.
@@ -90,14 +95,13 @@ impl ClusterApi for LocalApi {
         requests: &mut CheckRequests,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
-        stream_snapshots(
-            self.0.clone().try_into().unwrap(),
-            pool,
-            || true,
-            requests,
-            on_update,
-        )
-        .await
+        loop {
+            let client = self.0.clone().try_into().unwrap();
+            tokio::select! {
+                error = stream_snapshots(client, pool, || true, requests, on_update) => return error,
+                () = RESTART_WATCH.notified() => (),
+            }
+        }
     }
 
     async fn open_session(
@@ -128,6 +132,9 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
         .with_role(Role::Worker)
         .map(|(name, _)| name.as_str())
         .collect();
+    if let Some(items) = list_for_checks(&request, &workers) {
+        return stream.write_all(json!({"items": items}).to_string().as_bytes());
+    }
     if request.contains("watch=true") {
         // One pod keeps moving, so the status is rebuilt every second.
         for node in workers.iter().cycle() {
@@ -151,9 +158,7 @@ fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
             .split(['?', '&', ' '])
             .find_map(|it| it.strip_prefix("continue="));
         let first = token.map_or(0, |it| it.parse().unwrap());
-        items.extend(
-            (first..first + PAGE).map(|number| pod(number, workers[number * 7 % workers.len()])),
-        );
+        items.extend((first..first + PAGE).map(|number| pod(number, node_of(number, &workers))));
         next = (first + PAGE < PODS).then(|| (first + PAGE).to_string());
 
         // The system pods go on the last page, so that they do not shift the continue tokens.
@@ -176,7 +181,39 @@ fn named_object(request: &str) -> Option<Value> {
     if collection.ends_with("/pods") {
         return Some(pod);
     }
-    Some(json!({"metadata": {"uid": "1"}, "spec": {"template": pod}}))
+    Some(replica_set(&pod))
+}
+
+/// Returns the pods of a node or the ReplicaSets of a namespace, if `request` lists those.
+fn list_for_checks(request: &str, workers: &[&str]) -> Option<Vec<Value>> {
+    if let Some((_, rest)) = request.split_once("spec.nodeName%3D") {
+        let (node, _) = rest.split_once(' ')?;
+        let numbers = (0..PODS).filter(|number| node_of(*number, workers) == node);
+        return Some(numbers.map(|number| pod(number, node)).collect());
+    }
+
+    let (_, rest) = request.split_once("/namespaces/team-")?;
+    let (team, _) = rest.split_once("/replicasets?")?;
+    let first = team.parse::<usize>().ok()? * WORKLOADS_PER_NAMESPACE;
+    let workloads = first..first + WORKLOADS_PER_NAMESPACE;
+    Some(
+        workloads
+            .map(|workload| replica_set(&pod(workload * REPLICAS, "")))
+            .collect(),
+    )
+}
+
+fn node_of<'a>(pod: usize, workers: &[&'a str]) -> &'a str {
+    workers[pod * 7 % workers.len()]
+}
+
+fn replica_set(pod: &Value) -> Value {
+    let metadata = &pod["metadata"];
+    let name = &metadata["ownerReferences"][0]["name"];
+    json!({
+        "metadata": {"namespace": metadata["namespace"], "name": name, "uid": "1"},
+        "spec": {"template": pod},
+    })
 }
 
 fn nodes(pool: &Pool) -> Vec<Value> {
@@ -263,7 +300,7 @@ fn pod(number: usize, node: &str) -> Value {
     spec["containers"] = json!([{"name": "main", "env": env, "ports": [{"containerPort": 2000 + workload}], "resources": {"requests": requests}}]);
     json!({
         "metadata": {
-            "namespace": format!("team-{}", workload / 50),
+            "namespace": format!("team-{}", workload / WORKLOADS_PER_NAMESPACE),
             "name": format!("{app}-7d9f8b6c54-{number}"),
             "resourceVersion": "1",
             "labels": {"app": app, "app.kubernetes.io/managed-by": "Helm", "pod-template-hash": "7d9f8b6c54"},

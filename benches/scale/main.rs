@@ -13,7 +13,8 @@ mod report;
 
 use std::{
     env, fs,
-    process::{Command, ExitCode},
+    io::{self, Read},
+    process::{Command, ExitCode, Stdio},
     sync::Arc,
     thread,
     time::{Duration, Instant},
@@ -34,7 +35,10 @@ use pooldeck_state::store::{
     snapshot::Snapshot,
     sqlite::SqliteStore,
 };
-use tokio::runtime::Runtime;
+use tokio::{
+    runtime::Runtime,
+    signal::unix::{SignalKind, signal},
+};
 
 use self::{api::LocalApi, report::Report};
 
@@ -47,9 +51,14 @@ const REPETITIONS: usize = 7;
 /// How many times its goal a time may be before it counts as a regression. Machines differ by a factor of two.
 const TOLERANCE: f64 = 2.5;
 
+/// The goals for a preview at 30,000 pods.
+const FIRST_OUTPUT_GOAL_MS: f64 = 500.0;
+const REPEATED_GOAL_MS: f64 = 1000.0;
+const COMPLETE_GOAL_MS: f64 = 3000.0;
+
 fn main() -> ExitCode {
     pooldeck_captain::use_one_malloc_arena();
-    // `benches/large-cluster` needs only the captain.
+    // `benches/large-cluster` needs only the captain. It restarts the watch with SIGUSR1.
     if let Ok(kubeconfig) = env::var("POOLDECK_BENCH_KUBECONFIG") {
         let (runtime, path) = (
             Runtime::new().unwrap(),
@@ -59,7 +68,13 @@ fn main() -> ExitCode {
         start_captain(&runtime, store, |_| {
             runtime.block_on(LocalApi::real(&kubeconfig))
         });
-        runtime.block_on(std::future::pending::<()>());
+        runtime.block_on(async {
+            let mut signals = signal(SignalKind::user_defined1()).unwrap();
+            loop {
+                signals.recv().await;
+                api::RESTART_WATCH.notify_one();
+            }
+        });
     }
     let mut report = Report::start();
     // The cluster comes first, because peak RSS never falls.
@@ -68,42 +83,96 @@ fn main() -> ExitCode {
     report.finish()
 }
 
-/// Reports the median elapsed time and the mean CPU time of a command, whose output must contain `expected`.
-fn measure(
-    report: &mut Report,
-    name: &str,
-    (store, command): (&str, &str),
-    expected: &str,
-    goal_ms: f64,
-) {
+/// The times of one command, in milliseconds.
+#[derive(Clone, Copy)]
+struct Timing {
+    first_output: f64,
+    complete: f64,
+    cpu: f64,
+}
+
+/// Times a command after a [`PAUSE`]. Its output must contain `expected`.
+fn run(store: &str, command: &str, expected: &str) -> Timing {
     let binary =
         env::var_os("POOLDECK_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_pooldeck").into());
+    let (mut output, writer) = io::pipe().unwrap();
+    thread::sleep(PAUSE);
+
     let cpu_before = children_cpu_ms();
-    let mut times = [(); REPETITIONS].map(|()| {
-        thread::sleep(PAUSE);
-        let started = Instant::now();
-        let output = Command::new(&binary)
-            .args(["--store", store])
-            .args(command.split(' '))
-            .output()
-            .unwrap();
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains(expected),
-            "{output:?}"
-        );
-        started.elapsed()
-    });
-    times.sort_unstable();
-    let [fastest, .., slowest] = times.map(|time| time.as_millis());
-    let cpu = (children_cpu_ms() - cpu_before) / f64::from(u32::try_from(REPETITIONS).unwrap());
-    let limits = [goal_ms, goal_ms * TOLERANCE];
+    let started = Instant::now();
+    let mut child = Command::new(binary)
+        .args(["--store", store])
+        .args(command.split(' '))
+        .stdin(Stdio::null())
+        .stdout(writer.try_clone().unwrap())
+        .stderr(writer)
+        .spawn()
+        .unwrap();
+
+    let mut text = vec![0];
+    output.read_exact(&mut text).unwrap();
+    let first_output = started.elapsed();
+    output.read_to_end(&mut text).unwrap();
+    let status = child.wait().unwrap();
+    let complete = started.elapsed();
+
+    // Only what follows the early preview must be complete.
+    let text = String::from_utf8_lossy(&text);
+    let answer = text.rsplit("the complete preview follows").next().unwrap();
+    let is_complete = answer.contains(expected) && !answer.contains("not checked");
+    assert!(status.success() && is_complete, "{text}");
+
+    Timing {
+        first_output: first_output.as_secs_f64() * 1e3,
+        complete: complete.as_secs_f64() * 1e3,
+        cpu: children_cpu_ms() - cpu_before,
+    }
+}
+
+/// Reports the median of `times`, with their range.
+fn report_median(report: &mut Report, name: &str, mut times: [f64; REPETITIONS], goal_ms: f64) {
+    times.sort_unstable_by(f64::total_cmp);
+    let [fastest, .., slowest] = times;
     report.row(
-        &format!("{name} ({fastest} to {slowest})"),
-        times[REPETITIONS / 2].as_secs_f64() * 1e3,
-        limits,
+        &format!("{name} ({fastest:.0} to {slowest:.0})"),
+        times[REPETITIONS / 2],
+        [goal_ms, goal_ms * TOLERANCE],
         "ms",
     );
-    report.row(&format!("{name}, CPU time"), cpu, limits, "ms");
+}
+
+/// Reports the times of a preview when no workload has been checked, and when it is then repeated.
+fn measure_preview(report: &mut Report, name: &str, store: &dyn Store, run: impl Fn() -> Timing) {
+    let timings = [(); REPETITIONS].map(|()| {
+        forget_checks(store);
+        (run(), run())
+    });
+
+    let first_output = timings.map(|(first, _)| first.first_output);
+    let complete = timings.map(|(first, _)| first.complete);
+    let repeated = timings.map(|(_, second)| second.complete);
+    for (stage, times, goal_ms) in [
+        ("first output", first_output, FIRST_OUTPUT_GOAL_MS),
+        ("complete", complete, COMPLETE_GOAL_MS),
+        ("repeated", repeated, REPEATED_GOAL_MS),
+    ] {
+        report_median(report, &format!("{name}, {stage}"), times, goal_ms);
+    }
+}
+
+/// Restarts the watch if it has checks, and waits for the first status of the new one.
+fn forget_checks(store: &dyn Store) {
+    let has_checks = || {
+        let pools = Snapshot::read(store).unwrap().observed.pools;
+        pools.values().any(|pool| !pool.replacements.is_empty())
+    };
+
+    if has_checks() {
+        api::RESTART_WATCH.notify_one();
+    }
+    while has_checks() {
+        thread::sleep(Duration::from_secs(1));
+    }
 }
 
 /// Returns the CPU time of the child processes that have exited: `cutime` and `cstime` in
@@ -182,29 +251,28 @@ fn large_cluster(report: &mut Report) {
 
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
     let url = format!("sqlite:{}", path.display());
+    let mut preview = |name: &str, command: &str, expected: &str| {
+        let name = format!("30,000 pods: {name}");
+        measure_preview(report, &name, &*store, || run(&url, command, expected));
+    };
     for (name, arguments) in [
         ("remove one worker", format!("--remove {worker}")),
         ("shrink by 320 cores", "--cores -320".to_owned()),
     ] {
         let command = format!("pool resize web {arguments} --plan-only");
-        measure(
-            report,
-            &format!("30,000 pods: {name}"),
-            (&url, &command),
-            "Reschedules",
-            300.0,
-        );
+        preview(name, &command, "Reschedules");
     }
-    for zones in ["r2", "r2 r3 r4 r5 r6"] {
-        let command = format!("what-if --zone {zones}");
-        measure(
-            report,
-            &format!("30,000 pods: what if {zones} fail"),
-            (&url, &command),
+    for (name, zones) in [
+        ("one zone fails", "r2"),
+        ("five zones fail", "r2 r3 r4 r5 r6"),
+    ] {
+        preview(
+            name,
+            &format!("what-if --zone {zones}"),
             "etcd keeps quorum",
-            500.0,
         );
     }
+
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib: f64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
@@ -226,11 +294,10 @@ fn large_fleet(report: &mut Report) {
     )
     .unwrap();
     let command = "pool create x --cores 777 --memory 5000GiB --plan-only";
-    measure(
-        report,
-        "10,000 servers: pool create",
-        (&demo.location, command),
-        "create x",
-        1000.0,
-    );
+    let timings = [(); REPETITIONS].map(|()| run(&demo.location, command, "create x"));
+
+    let name = "10,000 servers: pool create";
+    report_median(report, name, timings.map(|timing| timing.complete), 1000.0);
+    let cpu = timings.map(|timing| timing.cpu);
+    report_median(report, &format!("{name}, CPU time"), cpu, 1000.0);
 }
