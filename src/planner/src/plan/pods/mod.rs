@@ -498,11 +498,7 @@ pub(crate) fn unknown(
     let Some(cluster) = context.observed.pools.get(&pool.name) else {
         return vec!["impact on pods: the cluster has not been observed".to_owned()];
     };
-    unknown_in(cluster, drained)
-}
 
-/// Like [`unknown`], in a cluster that has been observed.
-fn unknown_in(cluster: &ClusterStatus, drained: &[ServerName]) -> Vec<String> {
     let mut uninspected = Vec::new();
     let mut uninspected_pods = 0;
     for name in drained {
@@ -538,13 +534,14 @@ fn unknown_in(cluster: &ClusterStatus, drained: &[ServerName]) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if !cluster.omissions.is_empty() {
-        lines.push(format!(
-            "some objects are not included: {}",
-            list(&cluster.omissions, 3)
-        ));
-    }
+    lines.extend(omitted(cluster));
     lines
+}
+
+/// Describes the objects that exceed a limit of the watch.
+fn omitted(cluster: &ClusterStatus) -> Option<String> {
+    let omissions = list(&cluster.omissions, 3);
+    (!omissions.is_empty()).then(|| format!("some objects are not included: {omissions}"))
 }
 
 /// Lists up to `limit` pods, as in `cache/redis-0 (s08), build/runner-2 (s11) +4 more`.

@@ -4,7 +4,7 @@ use pooldeck_model::{
     ClusterStatus, Diagnostic, ErrorKind, ServerName, pool::patching::PatchingSettings,
 };
 
-use super::{ClusterView, Eviction, PodImpact, scaling::cluster_blocker, unknown_in};
+use super::{ClusterView, Eviction, PodImpact, omitted, scaling::cluster_blocker};
 use crate::plan::{checks::stored_data, format::list, scheduler::NodeFate};
 
 /// How many nodes the error for an unknown one names.
@@ -21,7 +21,7 @@ pub enum DrainPurpose {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodePreview {
     pub pods: PodImpact,
-    /// What could not be determined.
+    /// What could not be determined, apart from the kinds that the cluster's source could not list.
     pub unknown: Vec<String>,
     /// The loss for which the operator would have to type the pool's name.
     pub consent_reason: Option<String>,
@@ -52,7 +52,7 @@ impl NodePreview {
         pods.temporary = purpose == DrainPurpose::Reboot;
         pods.simulate(cluster, std::slice::from_ref(&drained), fate, &[]);
 
-        let mut unknown = unknown_in(status, &drained);
+        let mut unknown = Vec::from_iter(omitted(status));
         if pods.rescheduling.is_none() {
             unknown.push("impact on pods: a node reports no allocatable resources".to_owned());
         }
