@@ -13,6 +13,7 @@ mod declarative;
 mod demo;
 mod demo_store;
 mod doctor;
+mod early_preview;
 mod help;
 mod inventory;
 mod json;

@@ -9,7 +9,7 @@ use crate::tui::pty::Pty;
 
 const CREATE: &str = "pool create web --control-plane-server s04 --server s02 s03 --yes --wait";
 
-fn in_terminal(fleet: &CliFleet, line: &str, variable: (&str, &str)) -> Pty {
+pub(super) fn in_terminal(fleet: &CliFleet, line: &str, variable: (&str, &str)) -> Pty {
     let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
     command.args(line.split(' '));
     command.arg(format!(
