@@ -1,6 +1,7 @@
 //! `pooldeck what-if`: predicts the effect of failed servers or zones on each pool.
 
-use pooldeck_client::{MAX_FACTS_AGE, stale_workloads};
+use clap::{ArgGroup, Args};
+use pooldeck_client::{MAX_FACTS_AGE, stale_for_failure};
 use pooldeck_state::status::{
     Health,
     format::count,
@@ -8,19 +9,44 @@ use pooldeck_state::status::{
 };
 
 use super::{
-    CliContext, CliExit, CliResult, operation, preview, session,
+    CliContext, CliExit, CliResult,
+    early_preview::EarlyPreview,
+    operation, preview, session,
     style::{OutputStyle, StyledLine, Tone},
+    what_if_drain::{self, DrainArgs},
 };
 use crate::json::WhatIfJson;
 
-pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("event").args(["zones", "servers", "remove", "reboot"]).required(true).multiple(true))]
+pub struct WhatIfArgs {
+    #[command(flatten)]
+    failure: Failure,
+    #[command(flatten)]
+    drain: DrainArgs,
+}
+
+pub fn what_if(ctx: &mut CliContext<'_>, args: &WhatIfArgs) -> CliResult {
+    match args.drain.target() {
+        Some((node, purpose)) => what_if_drain::preview(ctx, &args.drain, node, purpose),
+        None => predict_failure(ctx, &args.failure),
+    }
+}
+
+fn predict_failure(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
     let mut status = session::status(ctx)?;
     let opened = session::open(ctx)?;
 
     let failed = failure.resolve(&status)?;
-    let stale = stale_workloads(&status.snapshot, &failed, MAX_FACTS_AGE, ctx.now());
-    if status.is_captain_running(ctx.now()) && operation::refresh(ctx, &opened, stale)? {
-        status = opened.status()?;
+    let stale = stale_for_failure(&status.snapshot, &failed, MAX_FACTS_AGE, ctx.now());
+    if status.is_captain_running(ctx.now()) {
+        let early = EarlyPreview::new(ctx, &status.snapshot, &stale, |style| {
+            let result = WhatIf::new(&status, failure, ctx.now()).ok()?;
+            Some(lines(ctx, failure, &result, style))
+        });
+        if EarlyPreview::show_during(early, ctx, |ctx| operation::refresh(ctx, &opened, stale))? {
+            status = opened.status()?;
+        }
     }
     let result = WhatIf::new(&status, failure, ctx.now())?;
 
@@ -37,6 +63,16 @@ pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
     }
 
     let style = OutputStyle::detect(&std::io::stdout());
+    ctx.print_styled(&lines(ctx, failure, &result, style))?;
+    Ok(CliExit::Success)
+}
+
+fn lines(
+    ctx: &CliContext<'_>,
+    failure: &Failure,
+    result: &WhatIf,
+    style: OutputStyle,
+) -> Vec<StyledLine> {
     let servers = count(result.failed.len(), "server");
     let mut lines = vec![vec![
         (Tone::Bold, format!("If {}", failure.describe())),
@@ -53,8 +89,7 @@ pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
             style,
         ));
     }
-    ctx.print_styled(&lines)?;
-    Ok(CliExit::Success)
+    lines
 }
 
 fn finding_lines(findings: Vec<(Health, String)>, style: OutputStyle) -> Vec<StyledLine> {

@@ -13,6 +13,7 @@ mod declarative;
 mod demo;
 mod demo_store;
 mod doctor;
+mod early_preview;
 mod help;
 mod inventory;
 mod json;
@@ -33,6 +34,7 @@ mod streams;
 mod support;
 mod support_bundle;
 mod vms;
+mod what_if_drain;
 
 use pooldeck_model::ServerName;
 

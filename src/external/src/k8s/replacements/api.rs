@@ -3,16 +3,21 @@
 //! Objects are handled as JSON. A typed pod would drop the fields of newer Kubernetes versions, and
 //! the API server would then judge a different pod.
 
-use std::fmt::Display;
+use std::{fmt::Display, sync::Arc};
 
 use axum::http::{Request, header, request::Builder};
-use kube::{Client, core::Status};
+use kube::{Client, client::Body, core::Status};
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
 
-use super::Checked;
+use super::{
+    Checked,
+    allowance::Allowance,
+    batch::{Batch, Source},
+    memo::Memo,
+};
 use crate::k8s::backends::printable;
 
 /// Makes the API server omit everything but `metadata`. It has no fallback to the whole object.
@@ -25,10 +30,41 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// at once, and comparing two lists takes quadratic time.
 const MAX_VALUES: usize = 8000;
 
-/// A client for one namespace.
+const FORBIDDEN: u16 = 403;
+const TOO_MANY_REQUESTS: u16 = 429;
+
+/// Asks whether the caller is authorized. Every account may create one, and it is not stored.
+const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+
+/// A client for the checks of one batch in one namespace.
 pub(super) struct Namespace {
     client: Client,
-    name: String,
+    pub name: String,
+    pub batch: Arc<Batch>,
+    pub allowance: Arc<Allowance>,
+    /// The doubt about each object that pods refer to, or the problem with it.
+    pub references: Memo<Checked<Option<String>>>,
+    authorizations: Memo<Checked<bool>>,
+}
+
+/// What a dry run does to pods, in the terms of authorization.
+#[derive(Clone, Copy, Hash)]
+struct Action<'a> {
+    verb: &'static str,
+    subresource: &'static str,
+    /// The user to impersonate.
+    user: Option<&'a str>,
+    /// Names such requests in [`ReplacementProblem::NotPermitted`].
+    description: &'static str,
+}
+
+impl Action<'_> {
+    fn impersonate(self, request: Builder) -> Builder {
+        match self.user {
+            Some(user) => request.header("Impersonate-User", user),
+            None => request,
+        }
+    }
 }
 
 /// The API server's decision on a dry run.
@@ -41,6 +77,11 @@ pub(super) enum Response {
 pub(super) struct Refusal(pub Box<Status>);
 
 impl Refusal {
+    /// Returns whether the request may be repeated, as opposed to being denied outright.
+    pub fn is_temporary(&self) -> bool {
+        self.0.code == TOO_MANY_REQUESTS
+    }
+
     /// Returns the message without the pod's generated name, which differs in every dry run.
     pub fn reason(&self) -> String {
         let Status {
@@ -61,36 +102,65 @@ impl Refusal {
 }
 
 impl Namespace {
-    pub fn new(client: Client, name: &str) -> Self {
+    pub fn new(client: Client, name: &str, batch: Arc<Batch>, allowance: Arc<Allowance>) -> Self {
         Self {
             client,
             name: name.to_owned(),
+            batch,
+            allowance,
+            references: Memo::new(),
+            authorizations: Memo::new(),
+        }
+    }
+
+    /// Like [`Self::get`], but without a request of its own if the batch has listed `source`.
+    pub async fn get_listed(&self, source: &Source, name: &str) -> Checked<Option<Value>> {
+        let path = format!("{}/{name}", self.name);
+        if let Some(json) = self.batch.find(source, &path).await {
+            return parse(json).map(Some);
+        }
+
+        match source {
+            Source::PodsOn(_) => self.get("v1", "pods", name).await,
+            Source::Controllers {
+                api_version,
+                plural,
+                ..
+            } => self.get(api_version, plural, name).await,
         }
     }
 
     /// Returns an object, or `None` if it does not exist.
     pub async fn get(&self, api_version: &str, plural: &str, name: &str) -> Checked<Option<Value>> {
-        self.read(Request::get(self.object_path(api_version, plural, name)?))
-            .await
+        let request = Request::get(self.object_path(api_version, plural, name)?);
+        self.read(request, plural).await
     }
 
     /// Returns the metadata of a Secret without its data, or `None` if it does not exist.
     pub async fn get_secret_metadata(&self, name: &str) -> Checked<Option<Value>> {
         let request = Request::get(self.object_path("v1", "secrets", name)?);
-        self.read(request.header(header::ACCEPT, METADATA_ONLY))
+        self.read(request.header(header::ACCEPT, METADATA_ONLY), "secrets")
             .await
     }
 
     /// Lists the objects of a core resource.
     pub async fn list(&self, plural: &str) -> Checked<Vec<Value>> {
-        let list = self.read(Request::get(self.path("v1", plural))).await?;
+        let list = self
+            .read(Request::get(self.path("v1", plural)), plural)
+            .await?;
         Ok(items(&list.unwrap_or_default()["items"]).to_vec())
     }
 
     /// Creates `pod` in a dry run, as `user`. Policies often exempt administrators or controllers.
     pub async fn try_creation(&self, pod: &Value, user: &str) -> Checked<Response> {
-        let request = dry_run(&self.path("v1", "pods")).header("Impersonate-User", user);
-        self.submit(request, pod).await
+        let action = Action {
+            verb: "create",
+            subresource: "",
+            user: Some(user),
+            description: "dry runs of new pods",
+        };
+        self.submit(dry_run(&self.path("v1", "pods")), action, pod)
+            .await
     }
 
     /// Evicts a pod in a dry run.
@@ -103,16 +173,18 @@ impl Namespace {
             "metadata": {"name": pod, "namespace": self.name},
             "deleteOptions": {"dryRun": ["All"]},
         });
-        self.submit(dry_run(&format!("{path}/eviction")), &eviction)
+        let action = Action {
+            verb: "create",
+            subresource: "eviction",
+            user: None,
+            description: "dry runs of evictions",
+        };
+        self.submit(dry_run(&format!("{path}/eviction")), action, &eviction)
             .await
     }
 
     fn path(&self, api_version: &str, plural: &str) -> String {
-        let root = if api_version == "v1" { "api" } else { "apis" };
-        format!(
-            "/{root}/{api_version}/namespaces/{}/{plural}",
-            byte_serialize(self.name.as_bytes()).collect::<String>()
-        )
+        collection_path(api_version, plural, &self.name)
     }
 
     /// Returns the path of an object. Kubernetes does not validate every reference, and the
@@ -124,37 +196,104 @@ impl Namespace {
         Ok(format!(
             "{}/{}",
             self.path(api_version, plural),
-            byte_serialize(name.as_bytes()).collect::<String>()
+            encode(name)
         ))
     }
 
-    async fn read(&self, request: Builder) -> Checked<Option<Value>> {
+    async fn read(&self, request: Builder, plural: &str) -> Checked<Option<Value>> {
         match self.send(request, Vec::new()).await? {
             Ok(object) => Ok(Some(object)),
             Err(status) if status.is_not_found() => Ok(None),
+            Err(status) if status.code == FORBIDDEN => {
+                Err(ReplacementProblem::NotPermitted(plural.to_owned()))
+            }
             Err(status) => Err(not_checked(&status.message)),
         }
     }
 
-    async fn submit(&self, request: Builder, object: &Value) -> Checked<Response> {
-        match self.send(request, object.to_string().into_bytes()).await? {
-            Ok(object) => Ok(Response::Accepted(object)),
-            Err(status) if is_refusal(&status) => Ok(Response::Refused(Refusal(status))),
-            Err(status) => Err(not_checked(Refusal(status).reason())),
+    async fn submit(
+        &self,
+        request: Builder,
+        action: Action<'_>,
+        object: &Value,
+    ) -> Checked<Response> {
+        let body = object.to_string().into_bytes();
+        let status = match self.send(action.impersonate(request), body).await? {
+            Ok(object) => return Ok(Response::Accepted(object)),
+            Err(status) => status,
+        };
+
+        // Authorization and admission refuse with the same status, but only admission judges the pod.
+        let is_authorized = self.authorizations.get(action, self.is_authorized(action));
+        if status.code == FORBIDDEN && !is_authorized.await? {
+            let requests = action.description.to_owned();
+            return Err(ReplacementProblem::NotPermitted(requests));
+        }
+        if is_refusal(&status) {
+            return Ok(Response::Refused(Refusal(status)));
+        }
+        Err(not_checked(Refusal(status).reason()))
+    }
+
+    /// Asks the API server whether `action` is authorized, including its impersonation.
+    async fn is_authorized(&self, action: Action<'_>) -> Checked<bool> {
+        let review = json!({
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SelfSubjectAccessReview",
+            "spec": {"resourceAttributes": {
+                "namespace": self.name,
+                "verb": action.verb,
+                "resource": "pods",
+                "subresource": action.subresource,
+            }},
+        });
+        let request = action.impersonate(post(ACCESS_REVIEWS));
+
+        match self.send(request, review.to_string().into_bytes()).await? {
+            Ok(review) => Ok(review["status"]["allowed"] == true),
+            Err(status) if status.code == FORBIDDEN => Ok(false),
+            Err(status) => Err(not_checked(&status.message)),
         }
     }
 
     /// Returns the response's object, or its status if the API server reports an error.
     async fn send(&self, request: Builder, body: Vec<u8>) -> Checked<Result<Value, Box<Status>>> {
-        let request = request.body(body).map_err(not_checked)?;
+        self.allowance.spend()?;
+        let request = request.body(Body::from(body)).map_err(not_checked)?;
 
         // `Client::request` would log a body that it cannot decode, and a pod can contain secrets.
-        match self.client.request_text(request).await {
-            Ok(text) => Ok(Ok(parse(&text)?)),
-            Err(kube::Error::Api(status)) => Ok(Err(status)),
-            Err(error) => Err(not_checked(error)),
+        let response = self.client.send(request).await.map_err(not_checked)?;
+        let (head, body) = response.into_parts();
+        let body = body.collect_bytes().await.map_err(not_checked)?;
+        let text = String::from_utf8_lossy(&body);
+        if head.status.is_success() {
+            return Ok(Ok(parse(&text)?));
         }
+
+        // A proxy, or an API server that throttles, answers in plain text.
+        let status =
+            serde_json::from_str(&text).unwrap_or_else(|_| Status::failure(text.trim(), ""));
+
+        // Throttling has the status of a webhook that defers an eviction, but always this header too.
+        if head.headers.contains_key(header::RETRY_AFTER) {
+            return Err(not_checked(&status.message));
+        }
+        Ok(Err(status.with_code(head.status.as_u16()).boxed()))
     }
+}
+
+/// Returns the path of a resource in a namespace.
+pub(super) fn collection_path(api_version: &str, plural: &str, namespace: &str) -> String {
+    let root = if api_version == "v1" { "api" } else { "apis" };
+    format!(
+        "/{root}/{api_version}/namespaces/{}/{plural}",
+        encode(namespace)
+    )
+}
+
+/// Encodes a name for a URL.
+pub(super) fn encode(name: &str) -> String {
+    byte_serialize(name.as_bytes()).collect()
 }
 
 /// Parses a response, unless it is large enough to harm the captain.
@@ -177,19 +316,41 @@ fn count_values(value: &Value) -> usize {
 }
 
 fn dry_run(path: &str) -> Builder {
-    Request::post(format!("{path}?dryRun=All")).header(header::CONTENT_TYPE, "application/json")
+    post(&format!("{path}?dryRun=All"))
+}
+
+fn post(uri: &str) -> Builder {
+    Request::post(uri).header(header::CONTENT_TYPE, "application/json")
 }
 
 /// Returns whether the real request would fail too, as opposed to a failure of the check.
 fn is_refusal(status: &Status) -> bool {
     let details = status.details.as_ref();
     match status.code {
-        // A denied impersonation is about the ServiceAccount, and not about the pod.
-        403 => details.is_none_or(|details| details.kind != "serviceaccounts"),
-        400 | 422 => true,
+        400 | FORBIDDEN | 422 => true,
+        // A PodDisruptionBudget names itself as the cause, and is judged from the snapshot.
+        TOO_MANY_REQUESTS => details.is_none_or(|details| {
+            let mut causes = details.causes.iter();
+            causes.all(|cause| cause.reason != "DisruptionBudget")
+        }),
         // A webhook that fails closed gives a cause. An error of etcd gives none.
         500 => details.is_some_and(|details| !details.causes.is_empty()),
         _ => false,
+    }
+}
+
+/// Returns the value of a request, or `None` if it was not permitted. That is added to `problems`, so that
+/// the rest of the check can go on.
+pub(super) fn if_permitted<T>(
+    result: Checked<T>,
+    problems: &mut Vec<ReplacementProblem>,
+) -> Checked<Option<T>> {
+    match result {
+        Err(problem @ ReplacementProblem::NotPermitted(_)) => {
+            problems.push(problem);
+            Ok(None)
+        }
+        other => other.map(Some),
     }
 }
 

@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use super::{
     Checked,
-    api::{self, Namespace, items},
+    api::{self, Namespace, if_permitted, items},
 };
 use crate::k8s::{backends::printable, volumes};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 enum Kind {
     ConfigMap,
     Secret,
@@ -26,13 +26,47 @@ enum Kind {
 #[derive(Default)]
 struct Required<'a>(BTreeMap<(Kind, &'a str), BTreeSet<&'a str>>);
 
-/// Fails if the pod cannot start. Otherwise returns the first reason why it may not.
+/// Fails if the pod cannot start. Otherwise adds the first reason why it may not to `problems`.
 pub(super) async fn check(
     namespace: &Namespace,
     spec: &PodSpec,
-) -> Checked<Option<ReplacementProblem>> {
+    problems: &mut Vec<ReplacementProblem>,
+) -> Checked<()> {
     let mut doubts = Vec::new();
     for ((kind, name), keys) in Required::of(spec).0 {
+        let result = look_up(namespace, kind, name, &keys).await;
+        doubts.extend(if_permitted(result, problems)?.flatten());
+    }
+
+    // The kubelet pulls without a missing pull secret, which works only for a public image.
+    for secret in spec.image_pull_secrets.iter().flatten() {
+        let name = &secret.name;
+        if name.is_empty() {
+            continue;
+        }
+        match look_up(namespace, Kind::Secret, name, &BTreeSet::new()).await {
+            Err(ReplacementProblem::CannotStart(_)) => {
+                doubts.push(format!("the image pull secret {name} does not exist"));
+            }
+            result => doubts.extend(if_permitted(result, problems)?.flatten()),
+        }
+    }
+
+    doubts.extend(node_dependency(spec));
+    problems.extend(doubts.first().map(|doubt| api::uncertain(doubt)));
+    Ok(())
+}
+
+/// Fails if an object is missing or unusable. Otherwise returns why it may be unusable.
+///
+/// Pods that need the same keys share the answer. The object itself is not kept, because it can be large.
+async fn look_up(
+    namespace: &Namespace,
+    kind: Kind,
+    name: &str,
+    keys: &BTreeSet<&str>,
+) -> Checked<Option<String>> {
+    let ask = async {
         let object = match kind {
             Kind::ConfigMap => namespace.get("v1", "configmaps", name).await?,
             Kind::Secret => namespace.get_secret_metadata(name).await?,
@@ -43,19 +77,9 @@ pub(super) async fn check(
         let Some(object) = object else {
             return Err(cannot_start(kind, name, "does not exist"));
         };
-        doubts.extend(check_object(kind, name, &keys, &object)?);
-    }
-
-    // The kubelet pulls without a missing pull secret, which works only for a public image.
-    for secret in spec.image_pull_secrets.iter().flatten() {
-        let name = &secret.name;
-        if !name.is_empty() && namespace.get_secret_metadata(name).await?.is_none() {
-            doubts.push(format!("the image pull secret {name} does not exist"));
-        }
-    }
-
-    doubts.extend(node_dependency(spec));
-    Ok(doubts.first().map(|doubt| api::uncertain(doubt)))
+        check_object(kind, name, keys, &object)
+    };
+    namespace.references.get((kind, name, keys), ask).await
 }
 
 /// Fails if an existing object is unusable. Otherwise returns why it may be.
@@ -76,7 +100,8 @@ fn check_object(
 
     for key in keys {
         if kind == Kind::Secret {
-            if !has_managed_key(object, key) {
+            // Only a recording has the data.
+            if !has_managed_key(object, key) && object["data"][key].is_null() {
                 return Ok(Some(format!("Secret {name} may have no key {key}")));
             }
         } else if object["data"][key].is_null() && object["binaryData"][key].is_null() {

@@ -14,10 +14,12 @@
 
 mod availability;
 mod capacity;
+mod cluster_view;
 mod data;
 mod load;
 mod losses;
 mod new_node;
+mod node_preview;
 mod pending;
 mod replacement;
 mod rescheduling;
@@ -30,7 +32,7 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use pooldeck_model::{
-    Capacity, Pool, ServerName,
+    Capacity, ClusterStatus, NodeStatus, Pool, ServerName,
     cluster::{
         pods::{NamedPod, Resources},
         scheduling::Workload,
@@ -41,9 +43,11 @@ use serde::{Deserialize, Serialize};
 use self::losses::Loss;
 pub use self::{
     capacity::{Allocatable, FitCount, PodCapacity},
+    cluster_view::ClusterView,
     data::DataFate,
     load::PoolLoad,
     new_node::allocatable,
+    node_preview::{DrainPurpose, NodePreview},
     pending::PendingCauses,
     rescheduling::Rescheduling,
     scaling::{
@@ -161,17 +165,33 @@ impl PodImpact {
             .map(|worker| new_node::new_node(context, pool, *worker))
             .collect();
 
+        match ClusterView::of_pool(context, pool) {
+            Some(cluster) if context.simulates_drains => {
+                self.simulate(cluster, batches, fate, &joining);
+            }
+            _ => self.assume_pods_move(),
+        }
+        self
+    }
+
+    /// Adds the scheduling simulation to the result of [`Self::losses_in`].
+    fn simulate(
+        &mut self,
+        cluster: ClusterView<'_>,
+        batches: &[Vec<ServerName>],
+        fate: NodeFate,
+        joining: &[(String, NodeStatus)],
+    ) {
+        self.assume_pods_move();
+        self.rescheduling = Rescheduling::simulate(cluster, batches, fate, joining)
+            .map(|rescheduling| rescheduling.with_affected(&mut self.affected, fate));
+    }
+
+    /// Records that any pod with a controller may start on another node.
+    fn assume_pods_move(&mut self) {
         for affected in &mut self.affected {
             affected.may_move = !affected.pod.is_bare();
         }
-
-        if context.simulates_drains
-            && let Some(status) = context.observed.pools.get(&pool.name)
-        {
-            self.rescheduling = Rescheduling::simulate(status, pool, batches, fate, &joining)
-                .map(|rescheduling| rescheduling.with_affected(&mut self.affected, fate));
-        }
-        self
     }
 
     /// Assesses only data loss and blocked evictions.
@@ -181,13 +201,16 @@ impl PodImpact {
         drained: &[ServerName],
         lost: &[ServerName],
     ) -> Self {
-        let mut impact = Self::default();
-        let Some(cluster) = context.observed.pools.get(&pool.name) else {
-            return impact;
-        };
+        ClusterView::of_pool(context, pool)
+            .map(|cluster| Self::losses_in(cluster, drained, lost))
+            .unwrap_or_default()
+    }
 
+    /// Like [`Self::losses`], in a cluster that has been observed.
+    fn losses_in(cluster: ClusterView<'_>, drained: &[ServerName], lost: &[ServerName]) -> Self {
+        let mut impact = Self::default();
         for server in drained {
-            let node = cluster.nodes.get(server.as_str());
+            let node = cluster.status.nodes.get(server.as_str());
             let Some(evictable) = node.and_then(|node| node.evictable.as_ref()) else {
                 continue;
             };
@@ -547,13 +570,14 @@ pub(crate) fn unknown(
     if cluster.services_unknown {
         lines.push("cannot list Services or webhooks; one may lose its last endpoint".to_owned());
     }
-    if !cluster.omissions.is_empty() {
-        lines.push(format!(
-            "some objects are not included: {}",
-            list(&cluster.omissions, 3)
-        ));
-    }
+    lines.extend(omitted(cluster));
     lines
+}
+
+/// Describes the objects that exceed a limit of the watch.
+fn omitted(cluster: &ClusterStatus) -> Option<String> {
+    let omissions = list(&cluster.omissions, 3);
+    (!omissions.is_empty()).then(|| format!("some objects are not included: {omissions}"))
 }
 
 /// Lists up to `limit` pods, as in `cache/redis-0 (s08), build/runner-2 (s11) +4 more`.
