@@ -232,8 +232,8 @@ fn pod(number: usize) -> Value {
         },
         "spec": {
             "nodeName": format!("n{}", number % 300),
-            "containers": [{"name": "app", "image": "registry.example.org/shop/checkout:1.42.0"}],
-            "volumes": [{"name": "tmp", "emptyDir": {}}],
+            "containers": [{"name": "app", "image": "registry.example.org/shop/checkout:1.42.0", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+            "volumes": [{"name": "data", "emptyDir": {}}],
             "tolerations": [
                 {"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute"},
                 {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"},

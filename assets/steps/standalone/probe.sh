@@ -172,12 +172,20 @@ devices() {
     emit cpu_model "$(sed -n '/^model name/{s/^[^:]*: *//p;q}' /proc/cpuinfo)"
     gpus
     disks
+    network_mounts
     set -- /var/lib/pooldeck-volumes/pvc-*
     [ ! -e "$1" ] || emit local_volumes "$# $(printf '%s\n' "$@" | sed 's|.*/||; 3q' | xargs -d '\n')"
     for dir in /sys/class/net/*; do
         # Virtual interfaces report arbitrary speeds.
         [ ! -e "$dir/device" ] && [ ! -e "$dir/bonding" ] || emit_file link_speed "$dir/speed"
     done
+}
+# Reports `SOURCE TARGET` of each writable network file system, except for the volumes of pods. Reading the table
+# does not contact their servers.
+network_mounts() {
+    types='nfs4?|cifs|smb3|ceph|fuse\.glusterfs|lustre|gpfs|beegfs'
+    sed -nE -e '\, /(var/lib/kubelet|run)/,d' -e "s/^([^ ]+ [^ ]+) ($types) rw[ ,].*/network_mount=\1/p" \
+        /proc/mounts 2>/dev/null
 }
 disks() {
     for dir in /sys/block/*; do

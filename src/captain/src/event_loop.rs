@@ -16,7 +16,7 @@ use pooldeck_external::{
 };
 use pooldeck_model::{
     BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
-    ScriptVerb, ServerName, ServerStatus, hint, suggest,
+    ScriptVerb, ServerName, ServerStatus, hint, host::network_mount::shared_mounts, suggest,
 };
 use pooldeck_planner::plan::Site;
 use pooldeck_state::{
@@ -903,7 +903,7 @@ impl Captain {
         let pending_since = previous
             .and_then(|previous| previous.pending_since)
             .unwrap_or(now);
-        let status = &ClusterStatus {
+        let mut status = ClusterStatus {
             inspection: previous.and_then(|previous| previous.inspection.clone()),
             onsets: previous
                 .map(|previous| previous.onsets.clone())
@@ -912,6 +912,13 @@ impl Captain {
             last_attempt: Some(now),
             ..status.clone()
         };
+
+        // Only the probes know which directories of a node are on the network.
+        let snapshot = &self.state.snapshot;
+        if let Some(pool) = snapshot.fleet.pools.get(pool) {
+            status.discount_shared_mounts(&shared_mounts(pool, &snapshot.observed));
+        }
+        let status = &status;
 
         let pools = &mut self.state.snapshot.observed.pools;
         let before = pools.insert(pool.clone(), status.clone());

@@ -158,7 +158,12 @@ fn body(
 
 /// Renders every workload with a problem and, unless `verbose`, only the first few others.
 pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Vec<StyledLine> {
-    let mut lines = Vec::from_iter(table.heading().map(|heading| vec![(Tone::Dim, heading)]));
+    let columns = style.size.map_or(usize::MAX, |(columns, _)| columns);
+    let mut lines = Vec::from_iter(
+        table
+            .heading(columns)
+            .map(|heading| vec![(Tone::Dim, heading)]),
+    );
     for (index, row) in table.rows.iter().enumerate() {
         if !verbose && index >= MAX_WORKLOAD_ROWS && row.mark == Health::Ok.mark() {
             let rest = count(table.rows.len() - index, "more workload");
@@ -167,7 +172,7 @@ pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Ve
         }
 
         // Only the first line has the prefix. The others are indented by its width.
-        let mut prefix = table.prefix(row);
+        let mut prefix = table.prefix(row, columns);
         let width = prefix.chars().count();
         for text in style.wrap(&row.result, width) {
             let prefix = format!("{:width$}", std::mem::take(&mut prefix));

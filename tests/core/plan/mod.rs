@@ -3,6 +3,7 @@
 #[expect(dead_code, reason = "the planner's own tests use the rest")]
 #[path = "../../../src/planner/tests/plan/fixtures.rs"]
 pub mod fixtures;
+mod harmless;
 mod limits;
 #[expect(dead_code, reason = "the planner's own tests use the rest")]
 #[path = "../../../src/planner/tests/plan/preview.rs"]

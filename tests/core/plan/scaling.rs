@@ -159,13 +159,19 @@ fn scale_down_follows_cluster_autoscaler_conventions() {
         vec![object]
     };
     let plain = pod(0, "3", &json!({"nodeName": "a"}));
-    let cache = pod(
+    let mut cache = pod(
         0,
         "3",
         &json!({"nodeName": "a", "volumes": [{"name": "tmp", "emptyDir": {}}]}),
     );
+    let unmounted = cache.clone();
+    cache["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/data"}]);
+    let mut undisruptable = annotated(&plain, "safe-to-evict", "true");
+    undisruptable[0]["metadata"]["annotations"]["karpenter.sh/do-not-disrupt"] = "true".into();
     for (objects, expected) in [
         (vec![plain.clone()], None),
+        (vec![unmounted], None),
+        (undisruptable, Some("x/app is annotated do-not-disrupt")),
         (annotated(&cache, "safe-to-evict", "true"), None),
         (
             annotated(&cache, "safe-to-evict-local-volumes", "log,tmp"),

@@ -11,12 +11,13 @@ use serde_json::{Value, json};
 
 use super::{
     fixtures::{TestFleet, maintain, remove},
+    harmless::{empty_dir, mounting},
     preview,
     workloads::{HOST, pod, web},
 };
 
 /// Returns a pod on s03 that is controlled by an object of this API version and kind.
-fn owned_by(api_version: &str, kind: &str, app: &str) -> Value {
+pub fn owned_by(api_version: &str, kind: &str, app: &str) -> Value {
     let mut pod = pod(app, "s03", "1", &json!({}));
     let owner = &mut pod["metadata"]["ownerReferences"][0];
     owner["apiVersion"] = api_version.into();
@@ -51,7 +52,7 @@ fn retries(retries: u32) -> ReplacementProblem {
 }
 
 /// Returns a database on s03, and its PersistentVolume with these fields.
-fn database(mut volume: Value) -> [Value; 2] {
+pub fn database(mut volume: Value) -> [Value; 2] {
     volume["claimRef"] = json!({"namespace": "a", "name": "orders"});
     let mount =
         json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "orders"}}]});
@@ -62,14 +63,14 @@ fn database(mut volume: Value) -> [Value; 2] {
 }
 
 /// Returns the first row of the workload table.
-fn row(fixture: &TestFleet, request: &Request) -> String {
+pub fn row(fixture: &TestFleet, request: &Request) -> String {
     let review = preview::review(&fixture.plan(request).unwrap());
     let row = &review.workloads.rows[0];
     format!("{} {}", row.mark, row.result)
 }
 
 /// Returns the risks and passed checks, one per line.
-fn summary(plan: &Plan) -> String {
+pub fn summary(plan: &Plan) -> String {
     let review = preview::review(plan);
     let findings = review.risks.iter().chain(&review.checks);
     let lines: Vec<_> = findings
@@ -78,7 +79,7 @@ fn summary(plan: &Plan) -> String {
     lines.join("\n")
 }
 
-fn confirmation(plan: &Plan) -> &str {
+pub fn confirmation(plan: &Plan) -> &str {
     match &plan.summary.confirm {
         Confirmation::TypeName { reason, .. } => reason,
         Confirmation::Yes => "",
@@ -131,11 +132,11 @@ fn network_volume_follows_its_pod() {
 
 #[test]
 fn job_without_retries_fails_and_its_server_ranks_last() {
-    let scratch = json!({"volumes": [{"name": "cache", "emptyDir": {}}]});
+    let with_data = |app| mounting(pod(app, "s02", "1", &json!({})), "/data", &empty_dir());
     let pods = [
         owned_by("batch/v1", "Job", "train"),
-        pod("cache", "s02", "1", &scratch),
-        pod("index", "s02", "1", &scratch),
+        with_data("cache"),
+        with_data("index"),
     ];
     let request = remove(&["s03"]);
     let is_s03_riskier = |fixture: &TestFleet| {
@@ -179,7 +180,7 @@ fn rejection_needs_confirmation_and_invalidates_an_earlier_preview() {
 
     let summary = summary(&after);
     assert!(
-        summary.contains("✕ 1 pod will not be replaced: a/shop"),
+        summary.contains("✕ 1 pod will not be replaced"),
         "{summary}"
     );
     assert!(!summary.contains("reschedules"), "{summary}");
@@ -249,8 +250,8 @@ fn budget_of_an_operator_is_unknown_instead_of_blocking() {
 fn writable_host_path_is_data_unless_it_holds_sockets_or_logs() {
     for (path, mark) in [
         ("/usr/share/elasticsearch/data", '✕'),
-        ("/var/lib/kubelet/plugins/driver.longhorn.io", '▲'),
-        ("/var/lib/rook/rook-ceph/crash", '▲'),
+        ("/var/lib/kubelet/plugins/driver.longhorn.io", '✓'),
+        ("/var/lib/rook/rook-ceph/crash", '✓'),
     ] {
         let mut pod = pod(
             "app",

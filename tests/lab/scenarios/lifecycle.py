@@ -10,6 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from harness.lab import FIXTURES, IMAGES, Scenario, eventually
 
 SLEEP = {"name": "sleep", "image": f"{IMAGES}/busybox:1", "command": ["sleep", "1000000"]}
+# The fields of a pod whose emptyDir counts as data.
+WITH_DATA = {
+    "volumes": [{"name": "v", "emptyDir": {}}],
+    "containers": [SLEEP | {"volumeMounts": [{"name": "v", "mountPath": "/data"}]}],
+}
 
 
 # A foreign link and firewall rule that resemble those of Kubernetes.
@@ -293,7 +298,7 @@ def ephemeral_workloads(node: str) -> dict:
     return {
         "apiVersion": "v1",
         "kind": "List",
-        "items": [deployment("scratch", node, volumes=[{"name": "v", "emptyDir": {}}]), bare_pod],
+        "items": [deployment("scratch", node, **WITH_DATA), bare_pod],
     }
 
 
@@ -339,8 +344,7 @@ def pinned_workload(node: str) -> dict:
         "nodeSelector": {"kubernetes.io/hostname": node},
         "tolerations": [{"operator": "Exists"}],
         "terminationGracePeriodSeconds": 1,
-        "volumes": [{"name": "v", "emptyDir": {}}],
-        "containers": [SLEEP],
+        **WITH_DATA,
     }
     labels = {"app": "pinned"}
     spec = {

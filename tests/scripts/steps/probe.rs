@@ -240,3 +240,22 @@ fn failed_file_system_is_found_although_it_seems_writable() {
     let devices = host.probe("read_only_mounts").devices;
     assert!(devices.serious_fault().is_some());
 }
+
+#[test]
+fn network_mounts_exclude_read_only_ones_and_the_volumes_of_pods() {
+    let mut host = Host::new();
+    host.root().write(
+        "/proc/mounts",
+        "/dev/vda1 / ext4 rw 0 0\n\
+         nas:/projects /mnt/projects nfs4 rw,relatime 0 0\n\
+         nas:/tools /opt/tools nfs ro,relatime 0 0\n\
+         nas:/pvc-1 /var/lib/kubelet/pods/1/volumes/v nfs4 rw 0 0\n",
+    );
+
+    let mounts = host.probe("network_mounts").devices.network_mounts;
+    let found: Vec<_> = mounts
+        .iter()
+        .map(|mount| [mount.source.as_str(), mount.target.as_str()])
+        .collect();
+    assert_eq!(found, [["nas:/projects", "/mnt/projects"]]);
+}

@@ -46,6 +46,7 @@ const QUEUED_REQUESTS: usize = 16;
 struct WatchSettings {
     usage_label: String,
     wait_for: Vec<LabelSelector>,
+    protect_empty_dirs: bool,
 }
 
 impl WatchSettings {
@@ -53,6 +54,7 @@ impl WatchSettings {
         Self {
             usage_label: pool.usage_label().to_owned(),
             wait_for: pool.patching.wait_for.clone(),
+            protect_empty_dirs: pool.patching.protect_empty_dirs,
         }
     }
 }

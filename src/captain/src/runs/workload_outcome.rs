@@ -60,7 +60,7 @@ fn is_accounted_for(impact: &WorkloadImpact, actual: ActualPods) -> bool {
         .min(impact.pods_with(WorkloadResult::Unschedulable));
     let gone =
         impact.pods_with(WorkloadResult::Deleted) + impact.pods_with(WorkloadResult::JobFails);
-    actual.available() + pending + gone >= impact.pods
+    actual.available() + pending + gone + impact.node_pods >= impact.pods
 }
 
 /// Returns whether `inspection` found that the workload has its pods back.

@@ -28,10 +28,11 @@ pub fn select(pods: Vec<Pod>, node: Option<&Node>, settings: &Settings<'_>) -> V
     let cordoned_at = node.and_then(Node::cordoned_at);
     let mut candidates = Vec::new();
 
-    for pod in pods {
+    for mut pod in pods {
         if pod.workload.is_node_bound() {
             continue;
         }
+        pod.has_local_data |= settings.protects_empty_dirs && pod.has_scratch_space;
 
         // Any other new pod is evicted: after an API server restart, the scheduler can see a cordon late.
         let is_recreated = pod.is_active()

@@ -20,6 +20,8 @@ pub struct Settings<'a> {
     pub is_paced: bool,
     /// The node leaves its pool, so a pod that finds no other node cannot return to it.
     pub removes_node: bool,
+    /// Every disk-backed `emptyDir` counts as data.
+    pub protects_empty_dirs: bool,
     /// How long the drain may take, over all of its attempts.
     pub deadline: Duration,
     /// The consent keys of the workloads whose loss the operator has confirmed, or `*` in a destroy.
@@ -39,6 +41,7 @@ impl<'a> Settings<'a> {
             batch,
             is_paced: variables.flag("PACED"),
             removes_node: variables.flag("REMOVES"),
+            protects_empty_dirs: variables.flag("PROTECT_EMPTY_DIRS"),
             deadline: variables.seconds("DEADLINE"),
             consents: variables.words("MAY_LOSE"),
             predicted_losses: variables.pod_counts(&["PREDICTED_LOSSES", "PREDICTED_WAITS"]),

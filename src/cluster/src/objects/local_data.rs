@@ -2,68 +2,152 @@
 //!
 //! [`Volume::is_local_to`](super::Volume::is_local_to) decides the same for a PersistentVolume.
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume};
+use std::path::Path;
 
-use super::is_truncated;
+use k8s_openapi::{
+    api::core::v1::{Pod, PodSpec, Volume},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 
-/// Host paths that exist on every node and hold no pod data.
-const SYSTEM_HOST_PATHS: [&str; 11] = [
+use super::{annotations, empty_dir, is_truncated};
+
+/// Directories that every node has, with sockets, logs or files of the operating system.
+const SYSTEM_DIRECTORIES: [&str; 16] = [
     "/dev",
     "/etc/localtime",
     "/etc/machine-id",
     "/etc/os-release",
+    "/etc/pki/ca-trust",
+    "/etc/ssl/certs",
     "/etc/timezone",
+    "/lib/modules",
     "/proc",
-    "/run/containerd/containerd.sock",
-    "/run/docker.sock",
-    "/run/xtables.lock",
+    "/run",
     "/sys",
-    "/var/run/docker.sock",
+    "/usr/share/ca-certificates",
+    "/usr/share/zoneinfo",
+    "/var/lib/kubelet",
+    "/var/log",
+    "/var/run",
+];
+
+/// The directories of storage systems, and the subdirectories in which those keep no data.
+const STORAGE_DIRECTORIES: [&str; 2] = ["/var/lib/longhorn", "/var/lib/rook"];
+const STORAGE_SUPPORT_DIRECTORIES: [&str; 6] = [
+    "crash",
+    "engine-binaries",
+    "exporter",
+    "log",
+    "logs",
+    "unix-domain-socket",
 ];
 
 /// The types of hostPath that can hold data, unlike sockets and devices.
 const DATA_HOST_PATH_TYPES: [&str; 5] =
     ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
 
-/// Returns whether the pod has any of the [`volumes`], or is too large to tell.
+/// A volume whose files do not follow its pod to another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalVolume<'a> {
+    /// An `emptyDir` without signs of data. It counts only in a pool with `protect_empty_dirs`.
+    Scratch { mount_path: Option<&'a str> },
+    /// An `emptyDir` with signs of data, or an ephemeral volume.
+    Ephemeral { mount_path: Option<&'a str> },
+    /// A directory or file of the node.
+    HostPath { path: &'a str },
+}
+
+/// Returns whether the pod has [`volumes`] other than scratch space, or is too large to tell.
 pub fn exists(pod: &Pod) -> bool {
-    is_truncated(&pod.metadata) || pod.spec.iter().flat_map(volumes).next().is_some()
+    is_truncated(&pod.metadata) || pod_volumes(pod).any(|volume| !volume.is_scratch())
 }
 
-/// Returns the pod's disk-backed emptyDirs, ephemeral volumes, and writable hostPath directories and
-/// files. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
-pub fn volumes(spec: &PodSpec) -> impl Iterator<Item = &Volume> {
+pub fn has_scratch_space(pod: &Pod) -> bool {
+    pod_volumes(pod).any(LocalVolume::is_scratch)
+}
+
+fn pod_volumes(pod: &Pod) -> impl Iterator<Item = LocalVolume<'_>> {
+    let spec = pod.spec.iter();
+    spec.flat_map(|spec| volumes(&pod.metadata, spec))
+}
+
+/// Returns the pod's disk-backed emptyDirs, ephemeral volumes and writable hostPaths, except for system
+/// paths and the volumes that its annotations give up.
+pub fn volumes<'a>(
+    pod: &'a ObjectMeta,
+    spec: &'a PodSpec,
+) -> impl Iterator<Item = LocalVolume<'a>> {
     let all = spec.volumes.iter().flatten();
-    all.filter(|volume| holds_local_data(spec, volume))
+    all.filter_map(|volume| LocalVolume::of(pod, spec, volume))
 }
 
-fn holds_local_data(spec: &PodSpec, volume: &Volume) -> bool {
-    if let Some(empty_dir) = &volume.empty_dir
-        && empty_dir.medium.as_deref() != Some("Memory")
-    {
-        return true;
-    }
-    if volume.ephemeral.is_some() {
-        return true;
+impl<'a> LocalVolume<'a> {
+    fn of(pod: &ObjectMeta, spec: &'a PodSpec, volume: &'a Volume) -> Option<Self> {
+        if annotations::is_disposable(pod, &volume.name) {
+            return None;
+        }
+
+        // Charts set `safe-to-evict` on all their pods, so it does not give up a directory that was
+        // meant to outlive the pod.
+        if let Some(source) = &volume.host_path {
+            let holds_data = is_writable_host_path(spec, volume) && !is_system_path(&source.path);
+            return holds_data.then_some(Self::HostPath { path: &source.path });
+        }
+        if annotations::safe_to_evict(pod) == Some(true) {
+            return None;
+        }
+
+        if volume.ephemeral.is_some() {
+            let mount_path = writable_path(spec, &volume.name);
+            return Some(Self::Ephemeral { mount_path });
+        }
+
+        if volume.empty_dir.as_ref()?.medium.as_deref() == Some("Memory") {
+            return None;
+        }
+        Some(match empty_dir::data_path(pod, spec, &volume.name) {
+            Some(path) => Self::Ephemeral {
+                mount_path: Some(path),
+            },
+            None => Self::Scratch {
+                mount_path: writable_path(spec, &volume.name),
+            },
+        })
     }
 
-    let Some(host_path) = &volume.host_path else {
+    pub const fn is_scratch(self) -> bool {
+        matches!(self, Self::Scratch { .. })
+    }
+}
+
+/// Returns whether the volume is a directory or file of the node to which a container can write.
+pub fn is_writable_host_path(spec: &PodSpec, volume: &Volume) -> bool {
+    let Some(source) = &volume.host_path else {
         return false;
     };
-    DATA_HOST_PATH_TYPES.contains(&host_path.type_.as_deref().unwrap_or_default())
-        && !SYSTEM_HOST_PATHS.contains(&host_path.path.as_str())
-        && is_mounted_writable(spec, &volume.name)
+    DATA_HOST_PATH_TYPES.contains(&source.type_.as_deref().unwrap_or_default())
+        && writable_path(spec, &volume.name).is_some()
 }
 
-fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {
+/// Returns whether a pod that mounts `path` works just as well with that of another node.
+pub fn is_system_path(path: &str) -> bool {
+    if empty_dir::is_below(path, &STORAGE_DIRECTORIES) {
+        let mut names = STORAGE_SUPPORT_DIRECTORIES.iter();
+        return names.any(|name| Path::new(path).ends_with(name));
+    }
+    Path::new(path) == Path::new("/") || empty_dir::is_below(path, &SYSTEM_DIRECTORIES)
+}
+
+/// Returns the first path at which a container can write to the volume.
+fn writable_path<'a>(spec: &'a PodSpec, volume: &str) -> Option<&'a str> {
     // Init containers include sidecars.
-    spec.init_containers
+    let mut containers = spec
+        .containers
         .iter()
-        .flatten()
-        .chain(&spec.containers)
-        .flat_map(|container| &container.volume_mounts)
-        .flatten()
-        .any(|mount| mount.name == volume && mount.read_only != Some(true))
+        .chain(spec.init_containers.iter().flatten());
+    let mount =
+        containers.find_map(|container| empty_dir::writable_mounts(container, volume).next())?;
+    Some(&mount.mount_path)
 }
 
 /// Returns the pod's PersistentVolumeClaims, as `NAMESPACE/NAME`.

@@ -10,9 +10,11 @@
 //! A node or a namespace's user writes most of these objects, so every name and text in a summary is
 //! bounded, and can be printed.
 
+pub mod annotations;
 mod budget;
 mod config_map;
 mod controller;
+mod empty_dir;
 mod event;
 mod job;
 pub mod local_data;
@@ -31,6 +33,7 @@ pub use self::{
     budget::{Budget, selector},
     config_map::ConfigMap,
     controller::Controller,
+    empty_dir::is_virtual_machine,
     event::Event,
     job::{Job, JobState},
     node::{Node, NodeCondition, NodeTaint},

@@ -45,6 +45,16 @@ impl Owner {
         Self::from_reference(references.find(|owner| owner.controller == Some(true))?)
     }
 
+    /// Returns the controller of a pod, or else a custom resource that owns it. Some operators recreate
+    /// their pods without marking themselves as the controller.
+    pub fn of_pod(pod: &ObjectMeta) -> Option<Self> {
+        Self::of(pod).or_else(|| {
+            let references = pod.owner_references.iter().flatten();
+            let mut owners = references.filter_map(Self::from_reference);
+            owners.find(|owner| owner.is_custom_resource)
+        })
+    }
+
     pub fn built_in(kind: &str, name: &str) -> Self {
         Self {
             kind: kind.to_owned(),
@@ -140,7 +150,7 @@ impl Owners {
             return Workload::named(namespace, "Node", name);
         }
 
-        let Some(controller) = Owner::of(pod) else {
+        let Some(controller) = Owner::of_pod(pod) else {
             return Workload::named(namespace, "Pod", name);
         };
         let parent = self

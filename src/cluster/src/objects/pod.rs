@@ -45,6 +45,8 @@ pub struct Pod {
 
     /// See [`local_data::exists`].
     pub has_local_data: bool,
+    /// It has an `emptyDir` that counts as data only in a pool with `protect_empty_dirs`.
+    pub has_scratch_space: bool,
     /// Its PersistentVolumeClaims, as `NAMESPACE/NAME`.
     pub claims: Vec<String>,
     /// It has another scheduler, tolerates a cordon, or was created with a `nodeName`.
@@ -142,6 +144,7 @@ impl Pod {
             ),
 
             has_local_data: local_data::exists(pod),
+            has_scratch_space: local_data::has_scratch_space(pod),
             claims: claims.collect(),
             ignores_cordon: ignores_cordon(metadata, spec),
             has_pod_affinity: has_pod_affinity(spec),

@@ -258,6 +258,16 @@ fn data_loss_requires_consent_per_workload() {
 }
 
 #[test]
+fn scratch_space_needs_consent_only_if_the_pool_protects_it() {
+    let mut cluster = cordoned_with(&[("web/shop-1", "Deployment/shop")]);
+    cluster.mount_empty_dir("shop-1", "/tmp");
+
+    assert_eq!(unconfirmed(&cluster, &drain()), []);
+    let strict = drain().with("PROTECT_EMPTY_DIRS", "1");
+    assert_eq!(unconfirmed(&cluster, &strict).len(), 1);
+}
+
+#[test]
 fn job_whose_name_is_a_date_needs_only_its_own_consent() {
     for name in ["20260104", "migrate-20260104"] {
         let mut cluster = cordoned_with(&[("ops/pod", &format!("Job/{name}"))]);

@@ -7,7 +7,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use pooldeck_cluster::objects::{is_truncated, local_data, selector, was_created_with_node_name};
+use pooldeck_cluster::objects::{annotations, is_truncated, selector, was_created_with_node_name};
 use pooldeck_model::cluster::{
     scheduling::{
         AffinityTerm, HostPort, NodeAffinity, NodeTerm, PodTemplate, Requirement, Selector,
@@ -16,13 +16,7 @@ use pooldeck_model::cluster::{
     termination::Termination,
 };
 
-use super::{requests, volumes};
-
-/// Returns one of Cluster Autoscaler's annotations.
-pub(super) fn autoscaler_annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    let key = format!("cluster-autoscaler.kubernetes.io/{name}");
-    meta.annotations.as_ref()?.get(&key).map(String::as_str)
-}
+use super::{pod_roles, requests, volumes};
 
 /// Converts a pod. Its labels, volumes and budget depend on other objects and are added later.
 ///
@@ -69,9 +63,10 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
         host_ports: host_ports(spec),
         priority: spec.priority.unwrap_or(0),
         never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
-        safe_to_evict: autoscaler_annotation(meta, "safe-to-evict")
-            .and_then(|value| value.parse().ok()),
-        needs_local_data: needs_local_data(meta, spec),
+        safe_to_evict: annotations::safe_to_evict(meta),
+        do_not_disrupt: annotations::do_not_disrupt(meta),
+        belongs_to_node: pod_roles::belongs_to_node(&workload, meta, spec),
+        is_gang_member: pod_roles::is_gang_member(&workload, meta),
         termination: termination(meta, spec),
         workload,
         ..PodTemplate::default()
@@ -86,7 +81,8 @@ fn termination(meta: &ObjectMeta, spec: &PodSpec) -> Termination {
     Termination {
         grace_seconds,
         never_restarts: spec.restart_policy.as_deref() == Some("Never"),
-        has_files_in_memory: volumes::in_memory(spec).any(|volume| !is_disposable(meta, volume)),
+        has_files_in_memory: volumes::in_memory(spec)
+            .any(|volume| !annotations::is_disposable(meta, volume)),
     }
 }
 
@@ -109,18 +105,6 @@ fn required_node_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
     rules
         .required_during_scheduling_ignored_during_execution
         .as_ref()
-}
-
-/// Returns whether the pod has local data that its annotations do not declare disposable, or is too
-/// large to tell.
-fn needs_local_data(meta: &ObjectMeta, spec: &PodSpec) -> bool {
-    is_truncated(meta) || local_data::volumes(spec).any(|volume| !is_disposable(meta, &volume.name))
-}
-
-/// Returns whether the pod's `safe-to-evict-local-volumes` annotation lists `volume`.
-pub(super) fn is_disposable(meta: &ObjectMeta, volume: &str) -> bool {
-    let disposable = autoscaler_annotation(meta, "safe-to-evict-local-volumes").unwrap_or_default();
-    disposable.split(',').any(|listed| listed.trim() == volume)
 }
 
 /// Returns the first feature of the pod whose effect on scheduling pooldeck cannot predict.

@@ -26,6 +26,7 @@ mod origin;
 mod oversized;
 mod owners;
 mod pdb;
+mod pod_roles;
 mod pods;
 pub mod replacements;
 mod requests;

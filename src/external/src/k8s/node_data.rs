@@ -6,7 +6,6 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::ResourceExt;
 use pooldeck_model::{
     NodeStatus,
-    cluster::pods::LocalStorage,
     host::stored_data::{DataItem, DataKind, HOLDS_DATA_ANNOTATION, StoredData},
 };
 
@@ -134,7 +133,7 @@ pub(super) fn add_host_paths(
         // must not mark the node for good.
         let has_controller = !pod.template.workload.is_bare_pod();
         if has_controller
-            && eviction.local_data.contains(&LocalStorage::HostPath)
+            && !eviction.local_data.host_paths.is_empty()
             && let Some(node) = nodes.get_mut(name)
         {
             let detail = format!("hostPath of {}", pod.template.workload);

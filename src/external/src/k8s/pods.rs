@@ -14,6 +14,7 @@ use pooldeck_model::{
         pods::{EvictablePods, LocalStorage, NamedPod},
         scheduling::{PodTemplate, Workload},
     },
+    pool::patching::PatchingSettings,
 };
 
 use super::{
@@ -22,7 +23,7 @@ use super::{
     replacements,
     system_pods::PodReadiness,
     usage::PodDetails,
-    volumes::{self, CachedVolume},
+    volumes::{self, CachedVolume, LocalData},
 };
 
 /// Time after its deletion from which a pod's finalizers are reported. A working controller, such as
@@ -57,8 +58,7 @@ pub(super) struct CachedPod {
 pub(super) struct EvictionInfo {
     /// See [`replacements::revision`].
     pub revision: u64,
-    /// The kinds of its disk-backed emptyDirs, ephemeral volumes and writable hostPaths.
-    pub local_data: BTreeSet<LocalStorage>,
+    pub local_data: LocalData,
     /// PVC names, such as `db/data-pg-0`.
     pub claims: Vec<String>,
     /// Those of `claims` that are deleted with the pod.
@@ -90,6 +90,17 @@ impl EvictionInfo {
             }
         }
         kinds
+    }
+
+    /// Returns the value of [`NamedPod::host_paths`].
+    fn host_paths(&self, volumes: &BTreeMap<&str, &CachedVolume>, node: &str) -> Vec<String> {
+        let of_volumes = self
+            .claims
+            .iter()
+            .filter_map(|claim| volumes.get(claim.as_str()))
+            .filter(|volume| volume.storage_on(node) == LocalStorage::HostPath)
+            .filter_map(|volume| volume.path.as_ref());
+        volumes::all_or_none(self.local_data.host_paths.iter().chain(of_volumes))
     }
 }
 
@@ -126,7 +137,7 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
         finished,
         terminating: pod.metadata.deletion_timestamp.is_some(),
         held_deletion: held_deletion.map(Box::new),
-        controller: Owner::of(&pod.metadata).filter(|_| is_drained),
+        controller: Owner::of_pod(&pod.metadata).filter(|_| is_drained),
         unschedulable: pod.status.as_ref().is_some_and(is_unschedulable),
         labels,
         template: Box::new(constraints::template(
@@ -196,7 +207,7 @@ fn eviction_info(pod: &Pod, workload: &Workload, pending: bool) -> Option<Box<Ev
 
     Some(Box::new(EvictionInfo {
         revision: replacements::revision(pod),
-        local_data: volumes::local_storage(pod),
+        local_data: LocalData::of(pod),
         ephemeral_claims: local_data::ephemeral_claims(pod).collect(),
         claims: local_data::claims(pod).collect(),
         pending,
@@ -222,6 +233,7 @@ pub(super) fn drain_impact<'a>(
     budgets: Option<&BTreeMap<String, Budget>>,
     volumes: Option<&BTreeMap<String, CachedVolume>>,
     nodes: &'a BTreeMap<String, NodeStatus>,
+    settings: &PatchingSettings,
     now: Timestamp,
 ) -> BTreeMap<&'a str, EvictablePods> {
     let volumes = volumes.map(volumes::by_claim).unwrap_or_default();
@@ -266,12 +278,15 @@ pub(super) fn drain_impact<'a>(
         };
 
         let local_volumes = eviction.local_volumes(&volumes, node);
+        let local_data = eviction.local_data.storage(settings.protect_empty_dirs);
         let named = NamedPod {
             name: name.clone(),
             owner: pod.owner(),
-            local_data: !eviction.local_data.is_empty(),
+            local_data: !local_data.is_empty(),
             local_volume: !local_volumes.is_empty(),
-            storage: &eviction.local_data | &local_volumes,
+            storage: &local_data | &local_volumes,
+            mount_paths: eviction.local_data.mount_paths(settings.protect_empty_dirs),
+            host_paths: eviction.host_paths(&volumes, node),
             unhealthy: !blocked_by.is_empty() && !eviction.readiness.is_healthy(now),
             blocked_by,
             may_be_released,
@@ -330,6 +345,10 @@ mod tests {
             Some(&BTreeMap::new()),
             volumes,
             &nodes,
+            &PatchingSettings {
+                protect_empty_dirs: true,
+                ..PatchingSettings::default()
+            },
             Timestamp::UNIX_EPOCH,
         )
         .remove("s01")
@@ -369,6 +388,21 @@ mod tests {
             workloads,
             ["a/Job/backup", "a/Pod/shell", "a/ReplicaSet/shop-5d9f"]
         );
+    }
+
+    #[test]
+    fn strict_rule_spares_only_the_volumes_that_an_annotation_gives_up() {
+        let mut pod = owned_pod(
+            "shop-1",
+            "ReplicaSet",
+            "shop",
+            &json!([{"name": "v", "emptyDir": {}}]),
+        );
+        assert_eq!(impact_of(&json!([pod])).named.len(), 1);
+
+        pod["metadata"]["annotations"] =
+            json!({"cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": "v"});
+        assert_eq!(impact_of(&json!([pod])).named, []);
     }
 
     #[test]

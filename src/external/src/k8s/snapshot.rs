@@ -12,7 +12,7 @@ use k8s_openapi::api::{
     core::v1::{Node, NodeCondition, Taint},
 };
 use kube::{ResourceExt, core::PartialObjectMeta};
-use pooldeck_cluster::objects::Budget;
+use pooldeck_cluster::objects::{Budget, annotations};
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::{
@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use super::{
     claims::{Claims, provisions_on_demand, summarize_claim},
-    constraints, node_data,
+    node_data,
     origin::Watched,
     owners::{CachedOwners, summarize_owner},
     pdb,
@@ -90,10 +90,8 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .collect(),
         managed: managed(node),
         data: node_data::declared(node),
-        scale_down_disabled: constraints::autoscaler_annotation(
-            &node.metadata,
-            "scale-down-disabled",
-        ) == Some("true"),
+        scale_down_disabled: annotations::autoscaler(&node.metadata, "scale-down-disabled")
+            == Some("true"),
         max_pods: allocatable
             .and_then(|all| all.get("pods")?.0.parse().ok())
             .unwrap_or(0),
@@ -297,7 +295,7 @@ pub(super) fn build_status(
     drop_unused_labels(&mut status);
 
     // Record what a drain of each node would affect, and the pods that match a `wait_for` selector.
-    let mut impact = drain_impact(pods, budgets, volumes, nodes, observed_at);
+    let mut impact = drain_impact(pods, budgets, volumes, nodes, settings, observed_at);
     for (name, pod) in pods {
         if pod.eviction.is_some()
             && let Some(node) = &pod.node

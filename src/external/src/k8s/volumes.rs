@@ -2,13 +2,16 @@
 //!
 //! [`objects::Volume`] and [`local_data`] define what is local. This module classifies it for a preview.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodSpec, Volume};
-use pooldeck_cluster::objects::{self, local_data};
+use pooldeck_cluster::{
+    objects::{
+        self, is_truncated,
+        local_data::{self, LocalVolume},
+    },
+    text::one_line,
+};
 use pooldeck_model::{
     NodeStatus,
     cluster::{
@@ -19,12 +22,19 @@ use pooldeck_model::{
 
 use super::{constraints, node_data::AfterCleanup, pods::CachedPod};
 
+/// Limits for the paths of one pod, which a status repeats for each of its replicas.
+const MAX_MOUNT_PATHS: usize = 3;
+const MAX_MOUNT_PATH_CHARS: usize = 60;
+const MAX_HOST_PATH_BYTES: usize = 512;
+
 /// The fields of a `PersistentVolume` that planning needs.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct CachedVolume {
     pub location: objects::Volume,
     pub after_cleanup: AfterCleanup,
     pub affinity: Option<NodeAffinity>,
+    /// The directory of a `hostPath` or `local` volume.
+    pub path: Option<String>,
 }
 
 pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
@@ -35,6 +45,12 @@ pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
         location: objects::Volume::of(volume),
         after_cleanup: AfterCleanup::of(volume),
         affinity: affinity.map(constraints::node_affinity),
+        path: spec.and_then(|spec| {
+            let local_path = spec.local.as_ref().map(|local| &local.path);
+            local_path
+                .or(spec.host_path.as_ref().map(|host| &host.path))
+                .cloned()
+        }),
     }
 }
 
@@ -96,70 +112,84 @@ pub(super) fn unused<'a>(
             unused.push((node.as_str(), NamedPod::unused_volume(claim)));
         } else if volume.location.on_host && !volume.location.is_pinned {
             // A hostPath volume without affinity could be on any node.
+            let entry = NamedPod {
+                host_paths: all_or_none(volume.path.iter()),
+                ..NamedPod::unused_volume(claim)
+            };
             for node in nodes.keys() {
-                unused.push((node.as_str(), NamedPod::unused_volume(claim)));
+                unused.push((node.as_str(), entry.clone()));
             }
         }
     }
     unused
 }
 
-/// Directories that every node has, with sockets, logs or files of the operating system.
-const SYSTEM_DIRECTORIES: [&str; 16] = [
-    "/dev",
-    "/etc/localtime",
-    "/etc/machine-id",
-    "/etc/os-release",
-    "/etc/pki/ca-trust",
-    "/etc/ssl/certs",
-    "/etc/timezone",
-    "/lib/modules",
-    "/proc",
-    "/run",
-    "/sys",
-    "/usr/share/ca-certificates",
-    "/usr/share/zoneinfo",
-    "/var/lib/kubelet",
-    "/var/log",
-    "/var/run",
-];
-
-/// Returns whether a pod that mounts `path` works just as well with that of another node.
-pub(super) fn is_system_path(path: &str) -> bool {
-    let path = Path::new(path);
-
-    // Every daemon of Rook mounts these, including those that can run anywhere.
-    let rook_directories = ["log", "crash", "exporter"];
-    if path.starts_with("/var/lib/rook") && rook_directories.iter().any(|name| path.ends_with(name))
-    {
-        return true;
-    }
-    path == Path::new("/")
-        || SYSTEM_DIRECTORIES
-            .iter()
-            .any(|directory| path.starts_with(directory))
+/// A pod's [`local_data`], before the pool's setting for scratch space is applied.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct LocalData {
+    /// The mount paths of its emptyDirs with data and of its ephemeral volumes. `None` for an unknown one.
+    ephemeral: Vec<Option<String>>,
+    /// The same for its other emptyDirs.
+    scratch: Vec<Option<String>>,
+    pub host_paths: Vec<String>,
 }
 
-/// Classifies the pod's [`local_data`]. The result is empty only if the pod has none.
-pub(super) fn local_storage(pod: &Pod) -> BTreeSet<LocalStorage> {
-    let mut kinds = BTreeSet::new();
-    for volume in pod.spec.iter().flat_map(local_data::volumes) {
-        let Some(source) = &volume.host_path else {
-            kinds.insert(LocalStorage::Scratch);
-            continue;
-        };
-        if !is_system_path(&source.path) && !constraints::is_disposable(&pod.metadata, &volume.name)
-        {
-            kinds.insert(LocalStorage::HostPath);
+impl LocalData {
+    pub fn of(pod: &Pod) -> Self {
+        let printable = |path: &str| one_line(path).chars().take(MAX_MOUNT_PATH_CHARS).collect();
+
+        let mut data = Self::default();
+        let spec = pod.spec.iter();
+        for volume in spec.flat_map(|spec| local_data::volumes(&pod.metadata, spec)) {
+            match volume {
+                LocalVolume::Scratch { mount_path } => data.scratch.push(mount_path.map(printable)),
+                LocalVolume::Ephemeral { mount_path } => {
+                    data.ephemeral.push(mount_path.map(printable));
+                }
+                LocalVolume::HostPath { path } => data.host_paths.push(path.to_owned()),
+            }
         }
+
+        // The drain needs consent for a truncated pod, which may have any volume.
+        if is_truncated(&pod.metadata) {
+            data.ephemeral.push(None);
+        }
+        data.ephemeral.truncate(MAX_MOUNT_PATHS);
+        data.scratch.truncate(MAX_MOUNT_PATHS);
+        data
     }
 
-    // The drain also needs consent for a disposable path, and for a truncated pod. Beside real data,
-    // these are not worth a mention.
-    if kinds.is_empty() && local_data::exists(pod) {
-        kinds.insert(LocalStorage::Scratch);
+    /// Returns the kinds of storage that hold data. The result is empty only if the pod loses none.
+    pub fn storage(&self, protect_empty_dirs: bool) -> BTreeSet<LocalStorage> {
+        let mut kinds = BTreeSet::new();
+        if self.deleted(protect_empty_dirs).next().is_some() {
+            kinds.insert(LocalStorage::Scratch);
+        }
+        if !self.host_paths.is_empty() {
+            kinds.insert(LocalStorage::HostPath);
+        }
+        kinds
     }
-    kinds
+
+    /// Returns the value of [`NamedPod::mount_paths`].
+    pub fn mount_paths(&self, protect_empty_dirs: bool) -> Vec<String> {
+        let paths = self.deleted(protect_empty_dirs).flatten();
+        paths.take(MAX_MOUNT_PATHS).cloned().collect()
+    }
+
+    fn deleted(&self, protect_empty_dirs: bool) -> impl Iterator<Item = &Option<String>> {
+        let scratch = self.scratch.iter().filter(move |_| protect_empty_dirs);
+        self.ephemeral.iter().chain(scratch)
+    }
+}
+
+/// Returns the value of [`NamedPod::host_paths`]. A partial list could hide a directory on a local disk.
+pub(super) fn all_or_none<'a>(paths: impl Iterator<Item = &'a String> + Clone) -> Vec<String> {
+    let bytes: usize = paths.clone().map(String::len).sum();
+    if bytes > MAX_HOST_PATH_BYTES {
+        return Vec::new();
+    }
+    paths.cloned().collect()
 }
 
 /// Returns the names of the pod's `emptyDir` volumes with `medium: Memory`. It omits those that are
@@ -327,7 +357,7 @@ mod tests {
                 "volumes": [{"name": "v", "hostPath": {"path": "/srv/pg", "type": kind}}],
                 "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/d", "readOnly": read_only}]}],
             });
-            local_data::volumes(&serde_json::from_value(spec).unwrap()).count() > 0
+            local_data::exists(&serde_json::from_value(json!({"spec": spec})).unwrap())
         };
         assert!(loses("", false) && loses("DirectoryOrCreate", false));
         assert!(!loses("", true) && !loses("Socket", false));

@@ -6,6 +6,7 @@ use pooldeck_model::{
     Bytes, PreflightFinding, RemoteName,
     host::{
         devices::{Devices, Gpu, LocalVolumes},
+        network_mount::NetworkMount,
         stored_data::{DataItem, DataKind, StoredData},
     },
     shell,
@@ -17,6 +18,8 @@ use super::{disks, probe::ProbeValues};
 const CORRECTED_ERRORS_WARNING: u64 = 1000;
 
 const MAX_FAULTS: usize = 16;
+
+const MAX_NETWORK_MOUNTS: usize = 32;
 
 /// How many claims of a server's local volumes are named.
 const MAX_NAMED_CLAIMS: usize = 3;
@@ -49,6 +52,11 @@ pub(super) fn parse(values: &ProbeValues<'_>) -> Devices {
         previous_capacity: None,
         previous_gpu_model: None,
         local_volumes: local_volumes(values.first("local_volumes")),
+        network_mounts: values
+            .all("network_mount")
+            .filter_map(network_mount)
+            .take(MAX_NETWORK_MOUNTS)
+            .collect(),
         replicas: replicas(values),
         signatures_unknown: values.first("signatures_unknown") == "1",
     };
@@ -95,6 +103,15 @@ fn local_volumes(line: &str) -> Option<LocalVolumes> {
         })
         .collect();
     Some(LocalVolumes { count, claims })
+}
+
+/// Parses `SOURCE TARGET`. A diskless server's root is not shared, even if its source is.
+fn network_mount(line: &str) -> Option<NetworkMount> {
+    let [source, target] = fields(line)?;
+    (target.starts_with('/') && target != "/").then(|| NetworkMount {
+        source: source.to_owned(),
+        target: target.to_owned(),
+    })
 }
 
 /// Splits a line into `N` fields, of which the last may contain spaces.

@@ -82,6 +82,10 @@ pub struct EvictablePods {
     /// The finalizers of each deleted pod (`db/pg-0`) that only they keep on the node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub held_by_finalizers: BTreeMap<String, Vec<String>>,
+    /// The [consent keys](NamedPod::workload_key) of the pods whose `hostPath` data is on a network mount that
+    /// all workers share. They lose nothing, but a drain cannot see that in the API.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub on_shared_mounts: BTreeSet<String>,
 }
 
 /// A kind of storage that does not follow a pod to another node.
@@ -112,7 +116,7 @@ pub struct NamedPod {
     /// Its controller, such as `StatefulSet redis`, or `None` for a bare pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// It uses a disk-backed `emptyDir`, an ephemeral volume or a writable `hostPath`.
+    /// It has data in an `emptyDir`, an ephemeral volume or a `hostPath`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_data: bool,
     /// It uses a PersistentVolume that exists only on this node.
@@ -121,6 +125,12 @@ pub struct NamedPod {
     /// The storage behind `local_data` and `local_volume`. Read it through [`Self::storage`].
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub storage: BTreeSet<LocalStorage>,
+    /// The first few mount paths of its [`LocalStorage::Scratch`], for display.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mount_paths: Vec<String>,
+    /// The node's directories behind its [`LocalStorage::HostPath`]. Empty unless all of them are known.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub host_paths: Vec<String>,
     /// PodDisruptionBudgets that currently block eviction (`cache/redis`). Kubernetes never evicts
     /// a pod that matches more than one.
     #[serde(skip_serializing_if = "Vec::is_empty")]

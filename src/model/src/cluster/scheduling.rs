@@ -149,9 +149,15 @@ pub struct PodTemplate {
     /// Cluster Autoscaler's `safe-to-evict` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub safe_to_evict: Option<bool>,
-    /// The pod has local data that `safe-to-evict-local-volumes` does not list.
+    /// Karpenter's `do-not-disrupt` annotation.
     #[serde(skip_serializing_if = "is_default")]
-    pub needs_local_data: bool,
+    pub do_not_disrupt: bool,
+    /// The pod serves only its own node, like that of a DaemonSet. A drain evicts it, but it needs no other node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub belongs_to_node: bool,
+    /// The pods of its Job are admitted all together or not at all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_gang_member: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub termination: Termination,
 }
@@ -160,6 +166,19 @@ impl PodTemplate {
     /// Returns whether a drain evicts the pod.
     pub fn is_evictable(&self) -> bool {
         !self.terminating && !self.workload.is_node_bound()
+    }
+
+    /// Returns whether a drain evicts the pod, and its replacement needs another node.
+    pub fn is_moved(&self) -> bool {
+        self.is_evictable() && !self.workload.is_bare_pod() && !self.belongs_to_node
+    }
+
+    /// Returns the annotation with which the pod's owner asks that it is not evicted.
+    pub fn eviction_veto(&self) -> Option<&'static str> {
+        if self.safe_to_evict == Some(false) {
+            return Some("safe-to-evict=false");
+        }
+        self.do_not_disrupt.then_some("do-not-disrupt")
     }
 
     pub fn tolerates(&self, taint: &Taint) -> bool {

@@ -1,10 +1,13 @@
 //! A server's GPUs, disks and network link, and the faults of its hardware.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
     disks::{Disk, UnmonitoredDisk},
+    network_mount::NetworkMount,
     preflight::PreflightFinding,
     stored_data::StoredData,
 };
@@ -50,6 +53,8 @@ pub struct Devices {
     /// `None` if the server has no volume of the add-on `local-path`.
     #[serde(skip_serializing_if = "is_default")]
     pub local_volumes: Option<LocalVolumes>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_mounts: BTreeSet<NetworkMount>,
     /// The data of Ceph and Longhorn. Read it through
     /// [`DataRecord`](crate::fleet::data_record::DataRecord), which outlasts the cached facts.
     #[serde(skip_serializing_if = "is_default")]

@@ -9,6 +9,7 @@ pub mod devices;
 pub mod disks;
 pub mod evidence;
 pub mod hardware_id;
+pub mod network_mount;
 pub mod packages;
 pub mod power;
 pub mod preflight;

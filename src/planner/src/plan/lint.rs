@@ -333,6 +333,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
         let losing = self.plan.summary.pods.losing();
         let mut previewed: BTreeSet<String> =
             losing.map(|affected| affected.pod.workload_key()).collect();
+        previewed.extend(self.plan.summary.pods.on_shared_mounts.iter().cloned());
         if self.plan.destroys_pool() {
             previewed.insert(ANY_WORKLOAD.to_owned());
         }

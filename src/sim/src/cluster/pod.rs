@@ -200,7 +200,6 @@ impl SimPod {
                 .budgets
                 .contains_key(&self.workload)
                 .then(|| self.workload.clone()),
-            needs_local_data: self.local,
             termination: self.termination(cluster),
             ..PodTemplate::default()
         };
@@ -245,6 +244,7 @@ impl SimPod {
             name: self.name.clone(),
             owner: (self.owner != PodController::None).then(|| format!("{kind} {name}")),
             local_data: self.local,
+            mount_paths: Vec::from_iter(self.local.then(|| "/data".to_owned())),
             local_volume: self.volume_node().is_some(),
             ..NamedPod::default()
         }

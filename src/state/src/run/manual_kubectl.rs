@@ -161,7 +161,7 @@ impl<'a> Builder<'a> {
         self.kubectl("drain NODE --ignore-daemonsets --timeout=15m", &[]);
 
         self.note("Not checked: replacement pods, the pool's gates and consent per workload. All pods leave at once.");
-        self.note("kubectl refuses emptyDir data and pods without a controller; append --delete-emptydir-data or --force to accept that.");
+        self.note("kubectl refuses every emptyDir, even scratch space, and pods without a controller; append --delete-emptydir-data or --force to accept that.");
         self.note(
             "It evicts pods with hostPath data or a local PersistentVolume without a warning.",
         );

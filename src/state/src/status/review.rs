@@ -217,13 +217,6 @@ fn risks(plan: &Plan) -> Vec<Finding> {
         }
     }
 
-    for (result, loss) in named_losses(plan) {
-        if result.is_failure() {
-            down.push(loses(&loss));
-        } else {
-            degraded.push(loses(&loss));
-        }
-    }
     degraded.extend(pods.blocked(NAMED_PODS));
     degraded.extend(pods.lost_headroom());
     if let Some(near_match) = &summary.near_match
@@ -238,9 +231,15 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     for text in &down {
         risks.push(Finding::risk(plan, Health::Down, text));
     }
+    let (failures, losses): (Vec<_>, Vec<_>) = pod_losses(plan)
+        .into_iter()
+        .partition(|finding| finding.health == Health::Down);
+    risks.extend(failures);
     risks.extend(pods_not_replaced(plan));
     risks.extend(unschedulable_pods(plan));
     risks.extend(refused_evictions(plan));
+    risks.extend(losses);
+    risks.extend(disrupted_workloads(plan));
     for text in &degraded {
         risks.push(Finding::risk(plan, Health::Degraded, text));
     }
@@ -262,9 +261,8 @@ fn pods_not_replaced(plan: &Plan) -> Option<Finding> {
         return None;
     }
 
-    let names = list(workloads.iter().map(|impact| &impact.workload), NAMED_PODS);
     let text = format!(
-        "{} will not be replaced: {names}",
+        "{} will not be replaced",
         format::count(pods as usize, "pod")
     );
     let mut finding = Finding::risk(plan, Health::Down, &text);
@@ -280,6 +278,23 @@ fn unschedulable_pods(plan: &Plan) -> Option<Finding> {
         result == WorkloadResult::Unschedulable
     });
     Some(finding)
+}
+
+/// Reports the workloads that ask not to be evicted, or whose other pods an eviction interrupts.
+fn disrupted_workloads(plan: &Plan) -> Option<Finding> {
+    let details = reasons(plan.summary.pods.workloads(), |result| {
+        result == WorkloadResult::Disrupted
+    });
+    if details.is_empty() {
+        return None;
+    }
+
+    let workloads = format::count(details.len(), "workload");
+    let text = format!("interrupts {workloads} that should not be evicted");
+    Some(Finding {
+        details,
+        ..Finding::risk(plan, Health::Degraded, &text)
+    })
 }
 
 /// Reports the evictions that something other than a PodDisruptionBudget refuses.
@@ -363,13 +378,18 @@ fn loses(what: &str) -> String {
     format!("loses {what}")
 }
 
-/// Returns the pod losses that are listed as risks. The warning of a destroy covers all of them.
-fn named_losses(plan: &Plan) -> Vec<(WorkloadResult, String)> {
+/// Reports what pods lose. The warning of a destroy covers all of that.
+fn pod_losses(plan: &Plan) -> Vec<Finding> {
     if plan.destroys_pool() {
-        Vec::new()
-    } else {
-        plan.summary.pods.lost_by_result(NAMED_PODS)
+        return Vec::new();
     }
+
+    let losses = plan.summary.pods.summarize_losses(NAMED_PODS);
+    let findings = losses.into_iter().map(|loss| Finding {
+        details: Vec::from_iter(loss.pods),
+        ..Finding::risk(plan, loss.result.into(), &loses(&loss.text))
+    });
+    findings.collect()
 }
 
 /// Lists the checks that a plan has passed. One that failed or could not run is left out.
@@ -529,7 +549,10 @@ fn details(plan: &Plan) -> Vec<String> {
 
     // Repeat a list of pods only if the risks do not show it in full.
     let mut shown = pods.blocked(NAMED_PODS);
-    shown.extend(named_losses(plan).into_iter().map(|(_, loss)| loss));
+    if !plan.destroys_pool() {
+        let losses = pods.summarize_losses(NAMED_PODS);
+        shown.extend(losses.into_iter().map(|loss| loss.text));
+    }
     let is_new = |text: &String| !shown.contains(text);
     let lost = pods.lost(usize::MAX).into_iter().filter(is_new);
     let mut details: Vec<_> = lost.map(|loss| loses(&loss)).collect();

@@ -29,13 +29,10 @@ pub struct WorkloadRow {
 pub struct WorkloadTable {
     pub rows: Vec<WorkloadRow>,
     result_heading: String,
-    name_width: usize,
+    longest_name: usize,
 }
 
 impl WorkloadTable {
-    /// Longer names shift their row instead of widening the table.
-    const MAX_NAME_WIDTH: usize = 28;
-
     /// Describes what the drains or the shutdown of a plan would do to each workload.
     pub fn predicted(plan: &Plan) -> Self {
         let rows = plan
@@ -64,7 +61,9 @@ impl WorkloadTable {
 
             // A workload without another replica is down until its pods are replaced.
             let (health, others) = match impact.unaffected {
-                _ if impact.workload.is_bare_pod() => (health, String::new()),
+                _ if impact.workload.is_bare_pod() || impact.belongs_to_node() => {
+                    (health, String::new())
+                }
                 0 if has_api => (
                     health.max(Health::Degraded),
                     "; no other replica".to_owned(),
@@ -98,6 +97,10 @@ impl WorkloadTable {
 
         let mut rows = Vec::new();
         for (impact, actual) in run.workload_results() {
+            if impact.belongs_to_node() {
+                continue;
+            }
+
             let (health, actual) = match actual {
                 Some(actual) => (
                     actual_health(impact, actual),
@@ -117,22 +120,27 @@ impl WorkloadTable {
         Self {
             rows,
             result_heading,
-            name_width: longest.clamp("WORKLOAD".len(), Self::MAX_NAME_WIDTH),
+            longest_name: longest,
         }
     }
 
-    /// Formats the column headings, or returns `None` for an empty table.
-    pub fn heading(&self) -> Option<String> {
-        let width = self.name_width;
+    /// Formats the column headings for a view with this many `columns`. Returns `None` for an empty table.
+    pub fn heading(&self, columns: usize) -> Option<String> {
+        let width = self.name_width(columns);
         (!self.rows.is_empty())
             .then(|| format!("  {:width$}  PODS  {}", "WORKLOAD", self.result_heading))
     }
 
     /// Formats the columns before the result.
-    pub fn prefix(&self, row: &WorkloadRow) -> String {
-        let symbol = row.mark;
-        let width = self.name_width;
-        format!("{symbol} {:width$}  {:>4}  ", row.name, row.pods)
+    pub fn prefix(&self, row: &WorkloadRow, columns: usize) -> String {
+        let width = self.name_width(columns);
+        let name = format::short(&row.name, width);
+        format!("{} {name:width$}  {:>4}  ", row.mark, row.pods)
+    }
+
+    /// Returns the width of the names. They get at most half of the view, so that the results stay readable.
+    fn name_width(&self, columns: usize) -> usize {
+        self.longest_name.min(columns / 2).max("WORKLOAD".len())
     }
 }
 

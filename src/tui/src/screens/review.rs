@@ -725,15 +725,16 @@ fn describe_capacity(theme: &Theme, review: &PlanReview, text: &mut Paragraphs) 
 pub fn workload_table(theme: &Theme, table: &WorkloadTable, text: &mut Paragraphs) {
     const MAX_ROWS: usize = 200;
 
+    let columns = usize::from(text.width);
     text.lines.extend(
         table
-            .heading()
+            .heading(columns)
             .map(|heading| Line::from(theme.muted(heading))),
     );
     for row in table.rows.iter().take(MAX_ROWS) {
-        let mut prefix = Span::styled(table.prefix(row), theme.health(row.health));
+        let mut prefix = Span::styled(table.prefix(row, columns), theme.health(row.health));
         // A long prefix gets its own line, because it would leave the result too little width.
-        if prefix.width() > usize::from(text.width) * 2 / 3 {
+        if prefix.width() > columns * 2 / 3 {
             text.line(std::mem::replace(&mut prefix, "    ".into()));
         }
         text.hanging(prefix, &row.result, Style::new());

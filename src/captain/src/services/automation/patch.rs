@@ -179,14 +179,17 @@ fn next_action<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> 
     Ok(Verdict::execute(reason, request))
 }
 
-/// Returns a workload that would not be as it was once all servers are back. A pool in `auto` mode
-/// accepts the loss of bare pods and temporary data.
+/// Returns a workload that would not be as it was once all servers are back, or that must not be
+/// evicted. A pool in `auto` mode accepts the loss of bare pods and temporary data.
 fn broken_workload(pods: &PodImpact) -> Option<&WorkloadImpact> {
     let without_data = pods
         .workloads()
         .iter()
         .filter(|impact| impact.pods_with(WorkloadResult::LeavesData) > 0);
-    pods.not_replaced().chain(without_data).next()
+    pods.not_replaced()
+        .chain(without_data)
+        .chain(pods.vetoed())
+        .next()
 }
 
 /// Returns whether `run` has needed an operator for at least [`FORGOTTEN_AFTER`].

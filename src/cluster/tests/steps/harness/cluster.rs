@@ -331,8 +331,16 @@ impl Cluster {
         self.add(pod)
     }
 
+    /// Gives a pod an `emptyDir` that holds data.
     pub fn give_empty_dir(&mut self, pod: &str) {
-        self.edit("Pod", pod)["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+        self.mount_empty_dir(pod, "/data");
+    }
+
+    pub fn mount_empty_dir(&mut self, pod: &str, path: &str) {
+        let spec = &mut self.edit("Pod", pod)["spec"];
+        spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+        spec["containers"] =
+            json!([{"name": "c", "volumeMounts": [{"name": "v", "mountPath": path}]}]);
     }
 
     /// Gives a pod a claim of the same name, with a bound PersistentVolume.

@@ -62,7 +62,8 @@ fn placement(pod: &Pod) -> PodTemplate {
         termination: Termination::default(),
         // These come from annotations, which operators also set on running pods.
         safe_to_evict: None,
-        needs_local_data: false,
+        do_not_disrupt: false,
+        belongs_to_node: false,
         ..constraints::template(Workload::default(), &pod.metadata, spec)
     }
 }

@@ -13,7 +13,7 @@ use super::{
     Checked,
     api::{self, Namespace, items},
 };
-use crate::k8s::{backends::printable, volumes};
+use crate::k8s::backends::printable;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
 enum Kind {
@@ -111,13 +111,10 @@ fn node_dependency(spec: &PodSpec) -> Option<String> {
     }
 
     // A writable path is reported as data that stays behind.
-    let data: Vec<_> = local_data::volumes(spec)
-        .map(|volume| volume.name.as_str())
-        .collect();
     used_volumes(spec)
-        .filter(|volume| !data.contains(&volume.name.as_str()))
+        .filter(|volume| !local_data::is_writable_host_path(spec, volume))
         .filter_map(|volume| volume.host_path.as_ref())
-        .find(|source| !volumes::is_system_path(&source.path))
+        .find(|source| !local_data::is_system_path(&source.path))
         .map(|source| format!("the new node must have {}", source.path))
 }
 

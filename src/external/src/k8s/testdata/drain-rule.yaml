@@ -19,7 +19,7 @@ defaults:
   - &spec
     nodeName: s01
     schedulerName: default-scheduler
-    containers: &writer [{name: c, volumeMounts: [{name: v, mountPath: /v}]}]
+    containers: &writer [{name: c, volumeMounts: [{name: v, mountPath: /data}]}]
   - &reader [{name: c, volumeMounts: [{name: v, mountPath: /v, readOnly: true}]}]
   - &empty_dir [{name: v, emptyDir: {}}]
   - &host_directory [{name: v, hostPath: {path: /srv/data, type: Directory}}]
@@ -60,8 +60,25 @@ pods:
     spec: {<<: *spec, volumes: [{name: v, emptyDir: {sizeLimit: 1Gi}}]}
   - metadata: {<<: *owned, name: empty-dir-in-memory, annotations: {expected: evict}}
     spec: {<<: *spec, volumes: [{name: v, emptyDir: {medium: Memory, sizeLimit: 1Gi}}]}
-  - metadata: {<<: *owned, name: empty-dir-read-only, annotations: {expected: local}}
+  - metadata: {<<: *owned, name: empty-dir-read-only, annotations: {expected: evict}}
     spec: {<<: *spec, volumes: *empty_dir, containers: *reader}
+  - metadata: {<<: *owned, name: empty-dir-on-tmp, annotations: {expected: evict}}
+    spec: {<<: *spec, volumes: *empty_dir, containers: [{name: c, volumeMounts: [{name: v, mountPath: /tmp}]}]}
+  - metadata:
+      <<: *owned
+      name: empty-dir-safe-to-evict
+      annotations: {expected: evict, cluster-autoscaler.kubernetes.io/safe-to-evict: "true"}
+    spec: {<<: *spec, volumes: *empty_dir}
+  - metadata:
+      <<: *owned
+      name: host-safe-to-evict
+      annotations: {expected: local, cluster-autoscaler.kubernetes.io/safe-to-evict: "true"}
+    spec: {<<: *spec, volumes: *host_directory}
+  - metadata:
+      <<: *owned
+      name: host-listed-as-disposable
+      annotations: {expected: evict, cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: "w, v"}
+    spec: {<<: *spec, volumes: *host_directory}
   - metadata: {<<: *owned, name: ephemeral-network, annotations: {expected: local}}
     spec: {<<: *spec, volumes: *ephemeral}
   - metadata: {<<: *owned, name: ephemeral-local, annotations: {expected: volume}}
@@ -119,7 +136,7 @@ pods:
     spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /etc/os-release}}]}
   - metadata: {<<: *owned, name: timezone, annotations: {expected: evict}}
     spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /etc/timezone}}]}
-  - metadata: {<<: *owned, name: below-system-path, annotations: {expected: local}}
+  - metadata: {<<: *owned, name: below-system-path, annotations: {expected: evict}}
     spec: {<<: *spec, volumes: [{name: v, hostPath: {path: /dev/shm/data}}]}
 
   # hostPath mounts
@@ -191,6 +208,12 @@ pods:
       annotations: {expected: bare}
       ownerReferences: [{apiVersion: apps/v1, uid: u, kind: DaemonSet, name: agent}]
     spec: *spec
+  - metadata:
+      <<: *bare
+      name: operator-is-no-controller
+      annotations: {expected: local Catalog main}
+      ownerReferences: [{apiVersion: example.org/v1, uid: u, kind: Catalog, name: main, controller: false}]
+    spec: {<<: *spec, volumes: *empty_dir}
   - metadata:
       <<: *bare
       name: deployment

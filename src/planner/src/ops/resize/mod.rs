@@ -300,9 +300,10 @@ fn pod_impact(
 
     // If removing one worker puts pods at risk, the preview offers a safer one.
     let is_uncertain = pods.workloads().iter().any(|impact| impact.uncertain > 0);
+    let is_harmful = pods.confirmation_reason().is_some() || pods.vetoed().next().is_some();
     if let Some(server) = resolution.single_removal()
         && context.simulates_drains
-        && (is_uncertain || pods.confirmation_reason().is_some() || context.holds_replicas(server))
+        && (is_uncertain || is_harmful || context.holds_replicas(server))
     {
         pods.safer_removal = risk::safer_removal(context, pool, server);
     }

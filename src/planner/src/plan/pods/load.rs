@@ -65,7 +65,7 @@ impl PoolLoad {
             .iter()
             .filter_map(|name| status.nodes.get(name.as_str()));
         for (pod, count) in drained.flat_map(|node| status.pods_on(node)) {
-            if pod.is_evictable() && !pod.workload.is_bare_pod() {
+            if pod.is_moved() {
                 load.add(pod.requests.times(count), Resources::default());
             }
         }

@@ -18,6 +18,15 @@ pub(super) enum Loss {
     Pod,
 }
 
+/// One kind of loss in a preview.
+pub struct LossSummary {
+    pub result: WorkloadResult,
+    /// The words that follow "loses".
+    pub text: String,
+    /// The first pods, unless `text` names them.
+    pub pods: Option<String>,
+}
+
 impl Loss {
     /// Returns everything that the pod loses. See [`DataFate::of`].
     pub fn of(pod: &NamedPod, may_move: bool, node: NodeFate) -> BTreeSet<Self> {
@@ -88,19 +97,31 @@ impl PodImpact {
         groups
     }
 
-    /// Describes each kind of loss with its result, naming at most `limit` pods.
-    pub fn lost_by_result(&self, limit: usize) -> Vec<(WorkloadResult, String)> {
-        let groups = self.by_loss().into_iter();
-        groups
-            .map(|(loss, pods)| (loss.result(), describe(loss, &pods, limit)))
-            .collect()
+    /// Describes each kind of loss for a preview. Pods are only counted if the table of workloads has
+    /// them. Otherwise, at most `limit` are named.
+    pub fn summarize_losses(&self, limit: usize) -> Vec<LossSummary> {
+        let mut summaries = Vec::new();
+        for (loss, pods) in self.by_loss() {
+            let is_in_table = self.rescheduling.is_some() && loss != Loss::UnusedVolume;
+            let (text, pods) = if is_in_table {
+                (loss.describe(pods.len()), Some(names(&pods, limit)))
+            } else {
+                (describe(loss, &pods, limit), None)
+            };
+            summaries.push(LossSummary {
+                result: loss.result(),
+                text,
+                pods,
+            });
+        }
+        summaries
     }
 
-    /// Like [`Self::lost_by_result`], without the results.
+    /// Describes each kind of loss, naming at most `limit` pods.
     pub fn lost(&self, limit: usize) -> Vec<String> {
-        self.lost_by_result(limit)
-            .into_iter()
-            .map(|(_, text)| text)
+        let groups = self.by_loss().into_iter();
+        groups
+            .map(|(loss, pods)| describe(loss, &pods, limit))
             .collect()
     }
 
@@ -183,7 +204,8 @@ impl PodImpact {
             .as_ref()
             .is_some_and(Rescheduling::is_short_in_total);
         for impact in self.workloads() {
-            let pods = impact.unschedulable + if is_short { impact.uncertain } else { 0 };
+            let uncertain = if is_short { impact.uncertain } else { 0 };
+            let pods = impact.unschedulable + impact.node_pods + uncertain;
             if pods > 0 {
                 let count = pending.entry(impact.workload.clone()).or_default();
                 *count = pods.max(*count);

@@ -33,6 +33,7 @@ use pooldeck_model::{
         pods::{NamedPod, Resources},
         scheduling::Workload,
     },
+    host::network_mount::shared_mounts,
 };
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,7 @@ pub use self::{
     capacity::{Allocatable, FitCount, PodCapacity},
     data::DataFate,
     load::PoolLoad,
+    losses::LossSummary,
     new_node::allocatable,
     pending::PendingCauses,
     rescheduling::Rescheduling,
@@ -65,6 +67,9 @@ pub(crate) const ANY_WORKLOAD: &str = "*";
 pub struct PodImpact {
     /// Pods that lose data or are protected by a PodDisruptionBudget.
     pub affected: Vec<AffectedPod>,
+    /// See [`EvictablePods::on_shared_mounts`](pooldeck_model::cluster::pods::EvictablePods::on_shared_mounts).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub on_shared_mounts: BTreeSet<String>,
     /// Describes what happens if a budget blocks the drain.
     pub if_blocked: String,
     /// The nodes stay in the pool, so their local volumes become available again.
@@ -154,7 +159,7 @@ impl PodImpact {
         fate: NodeFate,
         joining: &[(&ServerName, Capacity)],
     ) -> Self {
-        let joining: Vec<_> = joining
+        let new_nodes: Vec<_> = joining
             .iter()
             .map(|worker| new_node::new_node(context, pool, *worker))
             .collect();
@@ -166,10 +171,44 @@ impl PodImpact {
         if context.simulates_drains
             && let Some(status) = context.observed.pools.get(&pool.name)
         {
-            self.rescheduling = Rescheduling::simulate(status, pool, batches, fate, &joining)
+            self.rescheduling = Rescheduling::simulate(status, pool, batches, fate, &new_nodes)
                 .map(|rescheduling| rescheduling.with_affected(&mut self.affected, fate));
         }
+        self.doubt_shared_mounts(context, pool, joining);
         self
+    }
+
+    /// Makes the workloads with data on shared mounts uncertain if a `joining` worker lacks one of those.
+    fn doubt_shared_mounts(
+        &mut self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        joining: &[(&ServerName, Capacity)],
+    ) {
+        if self.on_shared_mounts.is_empty() {
+            return;
+        }
+
+        let shared = shared_mounts(pool, context.observed);
+        let missing = joining.iter().find_map(|(server, _)| {
+            let mounts = &context.facts(server)?.devices.network_mounts;
+            Some((server, shared.difference(mounts).next()?))
+        });
+        let (Some((server, mount)), Some(rescheduling)) = (missing, &mut self.rescheduling) else {
+            return;
+        };
+
+        let reason = format!(
+            "may start on {server}, which has not mounted {}",
+            mount.target
+        );
+        for impact in &mut rescheduling.workloads {
+            let keys = [false, true].map(|is_volume| impact.workload.consent_key(is_volume));
+            if keys.iter().any(|key| self.on_shared_mounts.contains(key)) {
+                let doubt = Concern::new(WorkloadResult::Uncertain, impact.pods, &reason);
+                impact.other_concerns.push(doubt);
+            }
+        }
     }
 
     /// Assesses only data loss and blocked evictions.
@@ -189,6 +228,9 @@ impl PodImpact {
             let Some(evictable) = node.and_then(|node| node.evictable.as_ref()) else {
                 continue;
             };
+
+            let shared = evictable.on_shared_mounts.iter().cloned();
+            impact.on_shared_mounts.extend(shared);
 
             let is_force_removed = lost.contains(server);
             for mut pod in evictable.named.iter().cloned() {
@@ -248,6 +290,13 @@ impl PodImpact {
             .filter(|impact| impact.result().ends_pods() && !impact.workload.is_bare_pod())
     }
 
+    /// Returns the workloads with a pod whose annotation asks that it is not evicted.
+    pub fn vetoed(&self) -> impl Iterator<Item = &WorkloadImpact> {
+        self.workloads()
+            .iter()
+            .filter(|impact| impact.eviction_veto.is_some())
+    }
+
     /// Returns the workloads about which the API server has not been asked.
     pub fn unchecked(&self) -> BTreeSet<&Workload> {
         self.workloads()
@@ -283,12 +332,13 @@ impl PodImpact {
             .filter(|affected| !affected.pod.blocked_by.is_empty() && !affected.pod.may_be_released)
     }
 
-    /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain refuses
-    /// to lose any other.
+    /// Lists, separated by spaces, the workloads whose loss the preview shows, and those whose data
+    /// only looks local. The drain refuses to lose any other.
     pub fn accepted_losses(&self) -> String {
         let workloads: BTreeSet<String> = self
             .losing()
             .map(|affected| affected.pod.workload_key())
+            .chain(self.on_shared_mounts.iter().cloned())
             .collect();
         workloads.into_iter().collect::<Vec<_>>().join(" ")
     }

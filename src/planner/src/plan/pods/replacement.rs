@@ -22,6 +22,11 @@ pub(super) struct EvictedPods<'a> {
     /// How often they are evicted at most. A replacement can start on a node of a later batch.
     max_evictions: u32,
     fate: NodeFate,
+    /// How many of them serve only their own node.
+    pub node_pods: u32,
+    /// The annotation that asks not to evict one of them.
+    pub eviction_veto: Option<&'static str>,
+    pub is_gang: bool,
 }
 
 impl<'a> EvictedPods<'a> {
@@ -40,7 +45,15 @@ impl<'a> EvictedPods<'a> {
                         by_node: BTreeMap::new(),
                         max_evictions: 0,
                         fate,
+                        node_pods: 0,
+                        eviction_veto: None,
+                        is_gang: false,
                     });
+                    if template.belongs_to_node {
+                        evicted.node_pods += count;
+                    }
+                    evicted.eviction_veto = evicted.eviction_veto.or(template.eviction_veto());
+                    evicted.is_gang |= template.is_gang_member;
                     *evicted.by_node.entry(name).or_default() += count;
                     evicted.max_evictions += count * drains_left;
                 }
@@ -67,7 +80,8 @@ impl<'a> EvictedPods<'a> {
     /// Returns what is known to endanger the replacement of the pods.
     pub fn concerns(&self) -> Vec<Concern> {
         let workload = self.workload;
-        if !workload.has_built_in_controller() && !workload.is_bare_pod() {
+        let needs_replacement = self.node_pods < self.count();
+        if needs_replacement && !workload.has_built_in_controller() && !workload.is_bare_pod() {
             let reason = format!(
                 "the operator of its {} decides whether it is recreated",
                 workload.kind

@@ -77,8 +77,8 @@ impl Rescheduling {
             .iter()
             .map(|batch| batch.iter().map(ServerName::as_str).collect())
             .collect();
-        let mut workloads = evicted_workloads(status, &batches, fate)?;
         let replicas = scheduled(status, |_, _| true);
+        let mut workloads = evicted_workloads(status, &batches, &replicas, fate)?;
         for names in &batches {
             let forecast = cluster.drain(names, fate);
             result.pending += forecast.min_pending;
@@ -152,6 +152,8 @@ impl Rescheduling {
             for data in DataFate::of(&affected.pod, affected.may_move, fate) {
                 *impact.data.entry(data).or_default() += 1;
             }
+            let paths = affected.pod.mount_paths.iter().cloned();
+            impact.deleted_paths.extend(paths);
 
             let budgets = affected.pod.blocked_by.iter().cloned();
             if affected.pod.may_be_released {
@@ -203,6 +205,7 @@ impl Rescheduling {
 fn evicted_workloads<'a>(
     status: &'a ClusterStatus,
     batches: &[Vec<&'a str>],
+    replicas: &BTreeMap<&Workload, u32>,
     fate: NodeFate,
 ) -> Option<BTreeMap<&'a Workload, WorkloadImpact>> {
     let mut nodes = batches
@@ -218,8 +221,20 @@ fn evicted_workloads<'a>(
         let mut other_concerns = evicted.concerns();
         other_concerns.extend(evicted.doubt());
 
+        let all_pods = replicas.get(evicted.workload).copied().unwrap_or(0);
+        if evicted.is_gang && all_pods > 1 {
+            let reason = format!("all {all_pods} pods of its gang lose their work");
+            let concern = Concern::new(WorkloadResult::Disrupted, evicted.count(), reason);
+            other_concerns.push(concern);
+        }
+
+        // A failure is not an eviction, so no annotation could prevent it.
+        let eviction_veto = evicted.eviction_veto.filter(|_| fate != NodeFate::Failed);
+
         let impact = WorkloadImpact {
             pods: evicted.count(),
+            node_pods: evicted.node_pods,
+            eviction_veto: eviction_veto.map(str::to_owned),
             is_unchecked: evicted.is_unchecked(),
             failing_jobs: evicted.failing_jobs(),
             other_concerns,

@@ -11,7 +11,8 @@ use crate::plan::{
     scheduler::{Cluster, NodeFate, Reason},
 };
 
-/// A pod that does not return as it was weighs as much as this many pods with an emptyDir.
+/// A pod that does not return as it was weighs as much as this many pods that lose ephemeral data.
+/// So does one whose annotation asks that it is not evicted.
 pub(crate) const OUTAGE_WEIGHT: usize = 100;
 
 /// Draining every node in turn takes quadratic time, so larger clusters get a cheaper estimate.
@@ -54,8 +55,11 @@ fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> usize
     let mut has_findings = false;
     for (pod, count) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
         let workload = &pod.workload;
-        if workload.is_job() || !workload.has_built_in_controller() {
+        if workload.is_job() || !(workload.has_built_in_controller() || pod.belongs_to_node) {
             risk += count as usize;
+        }
+        if pod.eviction_veto().is_some() {
+            risk += count as usize * OUTAGE_WEIGHT;
         }
         has_findings |= status
             .replacement_check(workload)

@@ -384,6 +384,9 @@ pub fn scale_down_blocker(
             return Some(format!("{} {objection}", pod.workload));
         }
     }
+    if let Some(pod) = evictable.named.iter().find(|pod| pod.local_data) {
+        return Some(format!("{} has local data", pod.workload()));
+    }
     if let Some(blocker) = replacement_blocker(status, name, node) {
         return Some(blocker);
     }
@@ -492,18 +495,22 @@ fn rescheduling_blocker(cluster: &Cluster<'_>, node: &str, eviction: Eviction) -
 
 /// Returns why a pod must not be evicted automatically. Its `safe-to-evict` annotation overrides
 /// the other rules.
-fn eviction_objection(pod: &PodTemplate) -> Option<&'static str> {
-    let workload = &pod.workload;
-    let is_system = workload.namespace == "kube-system" && workload.name != "coredns";
-    match pod.safe_to_evict {
-        Some(false) => Some("is annotated safe-to-evict=false"),
-        None if workload.is_bare_pod() => Some("has no controller"),
-        None if pod.needs_local_data => Some("has local data"),
-        None if is_system && pod.budget.is_none() => {
-            Some("is a system workload without a PodDisruptionBudget")
-        }
-        _ => None,
+fn eviction_objection(pod: &PodTemplate) -> Option<String> {
+    if let Some(annotation) = pod.eviction_veto() {
+        return Some(format!("is annotated {annotation}"));
     }
+    if pod.safe_to_evict == Some(true) {
+        return None;
+    }
+
+    let workload = &pod.workload;
+    if workload.is_bare_pod() {
+        return Some("has no controller".to_owned());
+    }
+
+    let is_system = workload.namespace == "kube-system" && workload.name != "coredns";
+    (is_system && pod.budget.is_none())
+        .then(|| "is a system workload without a PodDisruptionBudget".to_owned())
 }
 
 /// Returns the largest of a node's CPU, memory and GPU requests in percent of allocatable, rounded down.

@@ -23,6 +23,8 @@ pub enum WorkloadResult {
     LeavesData,
     /// A PodDisruptionBudget or a webhook forbids the eviction.
     Blocked,
+    /// An annotation asks that the pods are not evicted, or the eviction interrupts the rest of their gang.
+    Disrupted,
     /// Something could not be checked or predicted.
     Uncertain,
     /// The pods are tied to their server, and are down until it returns.
@@ -72,7 +74,7 @@ impl WorkloadResult {
             | Self::CannotStart
             | Self::Unschedulable
             | Self::LeavesData => WorkloadVerdict::Fails,
-            Self::Blocked | Self::Waits | Self::LosesData | Self::MayBeKilled => {
+            Self::Blocked | Self::Disrupted | Self::Waits | Self::LosesData | Self::MayBeKilled => {
                 WorkloadVerdict::Warning
             }
             Self::Uncertain => WorkloadVerdict::Unknown,
@@ -95,7 +97,10 @@ impl WorkloadResult {
 
     /// Returns whether the pods are certain to run on another node, with or without their data.
     pub const fn moves_pods(self) -> bool {
-        matches!(self, Self::LeavesData | Self::LosesData | Self::Reschedules)
+        matches!(
+            self,
+            Self::LeavesData | Self::Disrupted | Self::LosesData | Self::Reschedules
+        )
     }
 }
 
@@ -127,6 +132,7 @@ impl Concern {
             WorkloadResult::Likely => "likely",
             WorkloadResult::LeavesData
             | WorkloadResult::Blocked
+            | WorkloadResult::Disrupted
             | WorkloadResult::LosesData
             | WorkloadResult::Reschedules => return reason.clone(),
         };

@@ -49,6 +49,15 @@ pub struct WorkloadImpact {
     /// The number of pods whose local data has each fate. Any other data follows its pod.
     #[serde(skip_serializing_if = "is_default")]
     pub data: BTreeMap<DataFate, u32>,
+    /// The mount paths of the data that is deleted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deleted_paths: BTreeSet<String>,
+    /// How many of the pods serve only their own node, and so are not replaced elsewhere.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_pods: u32,
+    /// The annotation that asks not to evict one of the pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub eviction_veto: Option<String>,
     /// What endangers the pods apart from scheduling, data and blocking budgets.
     #[serde(skip_serializing_if = "is_default")]
     pub other_concerns: Vec<Concern>,
@@ -122,7 +131,15 @@ impl WorkloadImpact {
             ));
         }
         for (fate, pods) in &self.data {
-            concerns.push(Concern::new(fate.result(), *pods, fate.reason()));
+            let mut reason = fate.reason().to_owned();
+            if *fate == DataFate::Deleted && !self.deleted_paths.is_empty() {
+                reason = format!("{reason} in {}", list(&self.deleted_paths, 3));
+            }
+            concerns.push(Concern::new(fate.result(), *pods, reason));
+        }
+        if let Some(annotation) = &self.eviction_veto {
+            let reason = format!("is annotated {annotation}");
+            concerns.push(Concern::new(WorkloadResult::Disrupted, self.pods, reason));
         }
         concerns.extend(self.scheduling_concerns());
         concerns.extend_from_slice(&self.other_concerns);
@@ -237,7 +254,15 @@ impl WorkloadImpact {
         if self.stops_in_place {
             return 0;
         }
-        self.pods - self.pods_where(|result| result != WorkloadResult::LosesData)
+
+        let harmless = [WorkloadResult::LosesData, WorkloadResult::Disrupted];
+        let in_doubt = self.pods_where(|result| !harmless.contains(&result));
+        (self.pods - in_doubt).saturating_sub(self.node_pods)
+    }
+
+    /// Returns whether all of the pods serve only their own nodes, like those of a DaemonSet.
+    pub const fn belongs_to_node(&self) -> bool {
+        self.node_pods > 0 && self.node_pods == self.pods
     }
 
     /// Returns whether some of the pods' data is deleted or stays behind.
@@ -266,7 +291,9 @@ impl WorkloadImpact {
     /// Describes every effect, such as `reschedules; loses ephemeral data`.
     pub fn describe(&self) -> String {
         let mut effects = Vec::new();
-        if self.rescheduled() == self.pods {
+        if self.belongs_to_node() {
+            effects.push("serves only its own node".to_owned());
+        } else if self.rescheduled() == self.pods {
             effects.push(self.describe_move());
         }
 

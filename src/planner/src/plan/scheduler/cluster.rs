@@ -555,9 +555,9 @@ impl<'a> Template<'a> {
         }
     }
 
-    /// Returns whether a drain evicts its pods and a controller replaces them.
+    /// Returns whether a drain evicts its pods and a controller replaces them on another node.
     pub fn is_recreated(&self) -> bool {
-        self.spec.is_evictable() && !self.spec.workload.is_bare_pod()
+        self.spec.is_moved()
     }
 
     /// Returns `(resource, amount)` for each request. The scheduler checks no other resource, even
