@@ -40,7 +40,7 @@ use pooldeck_state::{
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm,
     diff::{self, FileArgs},
-    follow, operation, preview,
+    flags, follow, operation, preview,
     session::{self, Accepted},
     style::{OutputStyle, StyledLine},
 };
@@ -57,6 +57,9 @@ pub struct ApplyArgs {
     /// Confirm destructive changes to this pool (repeatable)
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     confirm: Vec<String>,
+    /// Accept the harm to workloads or data that the plan with this ID shows (repeatable)
+    #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = flags::plan_id)]
+    plan: Vec<String>,
 }
 
 /// An intended change and its progress.
@@ -126,6 +129,9 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
     let mut exit = CliExit::Success;
     let mut error = None;
     if !ctx.flags.plan_only && !changes.is_empty() {
+        if !ctx.interactive {
+            require_plan_ids(&changes, &args.plan)?;
+        }
         apply.confirm(ctx, &changes)?;
 
         let interrupted = follow::interrupt_flag()?;
@@ -173,6 +179,35 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
         })?;
     }
     Ok(exit)
+}
+
+/// Fails unless `accepted` has the ID of each plan with [side effects](Plan::side_effects).
+fn require_plan_ids(changes: &[PlannedChange], accepted: &[String]) -> CliResult<()> {
+    let mut ids = Vec::new();
+    let mut unaccepted = Vec::new();
+    for PlannedChange { pool, plan, .. } in changes {
+        let Some(plan) = plan else { continue };
+        let side_effects = plan.side_effects();
+        if side_effects.is_empty() {
+            continue;
+        }
+
+        ids.push(plan.id.short());
+        if !accepted.iter().any(|prefix| plan.id.0.starts_with(prefix)) {
+            unaccepted.extend(side_effects.iter().map(|text| format!("{pool}: {text}")));
+        }
+    }
+
+    if unaccepted.is_empty() {
+        return Ok(());
+    }
+    let hint = format!(
+        "to accept that, repeat the command with `--plan {}`",
+        ids.join(",")
+    );
+    Err(confirm::plan_id_required(&unaccepted)
+        .with_hint(hint)
+        .into())
 }
 
 /// The inputs that all stages of `pooldeck apply` share.

@@ -1,4 +1,4 @@
-//! Confirmation by prompt, `--yes` or `--confirm`.
+//! Confirmation by prompt, `--yes`, `--confirm` or `--plan`.
 
 use pooldeck_model::{Diagnostic, ErrorKind, hint::shell_word};
 use pooldeck_planner::{ops::Plan, plan::Confirmation};
@@ -7,6 +7,14 @@ use super::{CliContext, CliError, CliResult};
 
 /// Obtains the confirmation that `plan` requires. Returns the name, if the operator gave one.
 pub fn plan(ctx: &mut CliContext<'_>, plan: &Plan) -> CliResult<Option<String>> {
+    if !ctx.interactive && ctx.flags.plan.is_none() {
+        let side_effects = plan.side_effects();
+        if !side_effects.is_empty() {
+            let hint = format!("to accept that, run `{}`", plan.command_line());
+            return Err(plan_id_required(&side_effects).with_hint(hint).into());
+        }
+    }
+
     match &plan.summary.confirm {
         Confirmation::TypeName { name, reason } => return self::name(ctx, name, reason).map(Some),
         Confirmation::Yes => (),
@@ -73,6 +81,15 @@ pub fn required() -> Diagnostic {
         ErrorKind::FailedPrecondition,
         "confirmation required; nothing was changed",
     )
+}
+
+/// Returns the error for [side effects](Plan::side_effects) that nobody is known to have seen.
+pub fn plan_id_required(side_effects: &[String]) -> Diagnostic {
+    Diagnostic::new(
+        ErrorKind::FailedPrecondition,
+        "a plan that harms workloads or data needs its ID; nothing was changed",
+    )
+    .with_cause(side_effects.join("\n"))
 }
 
 fn mismatch(given: &str) -> CliError {

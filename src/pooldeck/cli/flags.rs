@@ -209,10 +209,14 @@ pub(super) fn plan_only() -> Arg {
 
 fn plan() -> Arg {
     arg!(--plan <ID> "Proceed only if the plan still has this ID (at least 4 characters)")
-        .value_parser(|id: &str| match id.len() {
-            ..MIN_ID_PREFIX => Err("give at least 4 characters of the plan ID"),
-            _ => Ok(id.to_owned()),
-        })
+        .value_parser(plan_id)
+}
+
+pub(super) fn plan_id(prefix: &str) -> Result<String, &'static str> {
+    match prefix.len() {
+        ..MIN_ID_PREFIX => Err("give at least 4 characters of the plan ID"),
+        _ => Ok(prefix.to_owned()),
+    }
 }
 
 pub(super) fn verbose() -> Arg {

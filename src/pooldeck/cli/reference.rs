@@ -10,7 +10,8 @@ const INTRODUCTION: &str = "# Command reference
 
 Commands that change servers show a preview and ask for confirmation. In scripts, pass `--yes`.
 Destructive changes ask for a name instead, which only `--confirm NAME` can supply. Use `--plan ID`
-to apply exactly the plan that you reviewed with `--plan-only`.
+to apply exactly the plan that you reviewed with `--plan-only`. Without a terminal, it is required if
+the plan harms workloads or data as a side effect.
 
 With `-o json`, a command prints one JSON document to stdout. Progress goes to stderr. Unknown values
 are `null`, and a command that is rejected prints `{\"errors\": [...]}`. Run `pooldeck schema` for the

@@ -91,6 +91,27 @@ fn scratch_space_is_quiet_and_data_is_named_by_its_path() {
 }
 
 #[test]
+fn only_failures_and_losses_are_side_effects_and_each_changes_the_plan_id() {
+    let plan = |pod: Value| removal(&web(&[pod]));
+    let harmless = plan(mounting(replica("app"), "/tmp", &empty_dir()));
+    assert_eq!(harmless.side_effects(), [""; 0]);
+
+    let mut pinned = replica("app");
+    pinned["spec"]["nodeSelector"] = json!({HOST: "s03"});
+    let mut ids = vec![harmless.id];
+    for pod in [
+        pinned,
+        mounting(replica("app"), "/data", &empty_dir()),
+        mounting(replica("app"), "/data", &host_path("/srv")),
+    ] {
+        let plan = plan(pod);
+        assert!(plan.side_effects()[0].contains("a/app"));
+        assert!(!ids.contains(&plan.id));
+        ids.push(plan.id);
+    }
+}
+
+#[test]
 fn drain_gets_the_pools_rule_for_empty_dirs() {
     const VARIABLE: &str = "POOLDECK_PROTECT_EMPTY_DIRS";
 
@@ -264,8 +285,8 @@ fn host_path_follows_its_pod_only_on_a_mount_that_all_workers_share() {
 fn new_worker_without_the_shared_mount_is_a_doubt() {
     let pods = [mounting(replica("db"), "/data", &host_path("/mnt/nas/db"))];
     let mut swap = resize("web", "", "");
-    swap.add = vec![name("s04")];
-    swap.remove = vec![name("s03")];
+    swap.add = [name("s04")].into();
+    swap.remove = [name("s03")].into();
 
     assert_eq!(
         row(&with_nas(&pods, &["s02", "s03"]), &swap.into()),

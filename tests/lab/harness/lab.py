@@ -9,6 +9,8 @@ setting continues with the same servers and store.
 import json
 import os
 import pathlib
+import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -35,7 +37,11 @@ class CheckFailed(AssertionError):
 
 def run(*args, code=0, stdin=None, timeout=600, env=None):
     """Runs a command and returns (stdout, stderr). `code` is the expected exit code, or None for any."""
-    result = subprocess.run(
+    return checked_output(execute(*args, stdin=stdin, timeout=timeout, env=env), code)
+
+
+def execute(*args, stdin=None, timeout=600, env=None) -> subprocess.CompletedProcess:
+    return subprocess.run(
         [str(arg) for arg in args],
         input=stdin,
         capture_output=True,
@@ -44,9 +50,12 @@ def run(*args, code=0, stdin=None, timeout=600, env=None):
         env={**os.environ, **(env or {})},
         check=False,
     )
+
+
+def checked_output(result: subprocess.CompletedProcess, code):
     if code is not None and result.returncode != code:
         raise CheckFailed(
-            f"{' '.join(map(str, args))}\nexit {result.returncode}, expected {code}\n{result.stdout}\n{result.stderr}"
+            f"{' '.join(result.args)}\nexit {result.returncode}, expected {code}\n{result.stdout}\n{result.stderr}"
         )
     return result.stdout, result.stderr
 
@@ -136,11 +145,28 @@ class Lab:
 
     def pooldeck(self, *args, code=0, timeout=900, stdin="", **paths):
         """Runs pooldeck and returns stdout followed by stderr."""
-        out, err = run(*self.command(*args, **paths), code=code, timeout=timeout, stdin=stdin, env=self.env)
+        out, err = self.run_accepting_harm(args, paths, code=code, timeout=timeout, stdin=stdin)
         return out + err
 
     def json(self, *args, code=0, **paths):
-        return json.loads(run(*self.command(*args, "-o", "json", **paths), code=code, stdin="", env=self.env)[0])
+        return json.loads(self.run_accepting_harm((*args, "-o", "json"), paths, code=code, stdin="")[0])
+
+    def run_accepting_harm(self, args, paths, code, **options):
+        """Runs pooldeck. If a command with `--confirm` is refused for lack of a plan ID, runs what the hint says."""
+        command = self.command(*args, **paths)
+        result = execute(*command, env=self.env, **options)
+
+        hint = re.search(r"hint: to accept that, (run|repeat the command with) `(.*)`", result.stderr)
+        if hint and "--confirm" in args:
+            words = shlex.split(hint[2])
+            if hint[1] == "run":
+                # The hint's command has absolute times, on which the ID depends, but no flags for output or waiting.
+                flags = [arg for arg in args if arg in ("--wait", "--no-wait", "-v", "-o", "json")]
+                words = [*command[:3], *words[1:], *flags]
+            else:
+                words = [*command, *words]
+            result = execute(*words, env=self.env, **options)
+        return checked_output(result, code)
 
     def sh(self, server: str, script: str, code=0) -> str:
         return self.ctl("exec", server, "sh", "-c", script, code=code).strip()

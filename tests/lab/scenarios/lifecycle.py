@@ -210,7 +210,7 @@ class Lifecycle(Scenario):
         self.lab.kubectl(plane, "apply", "-f", "-", stdin=json.dumps(ephemeral_workloads(blocked_server)))
         for name in ("kept", "scratch"):
             self.lab.kubectl(plane, "rollout", "status", f"deployment/{name}", "--timeout=120s")
-        preview = lambda: self.lab.pooldeck("pool", "resize", "web", *out, "--plan-only")
+        preview = lambda: self.lab.pooldeck("pool", "resize", "web", *out, "--plan-only", "-v")
         expected = (
             "ephemeral data of 1 pod: default/scratch-",
             f"without a controller: default/alone ({blocked_server})",

@@ -2,8 +2,8 @@
 
 use std::{fs, io, process::Command};
 
-use pooldeck_model::ScriptVerb;
-use pooldeck_sim::ScriptFault;
+use pooldeck_model::{Bytes, ScriptVerb};
+use pooldeck_sim::{ScriptFault, cluster::PodController};
 use serde_json::json;
 
 use super::{
@@ -26,6 +26,55 @@ pub fn assert_output(output: &CliOutput, code: i32, text: &str) {
 
 fn runs(fleet: &CliFleet) -> usize {
     fleet.json("run list")["runs"].as_array().unwrap().len()
+}
+
+#[test]
+fn script_accepts_a_loss_only_with_the_id_of_its_plan() {
+    let fleet = CliFleet::new(&[(8, 32); 5]).probed();
+    let output = with_file(&fleet, "apply --yes", "web: {cores: 24}");
+    assert_output(&output, 0, "web: in sync");
+    fleet.await_healthy("web");
+
+    // Whichever worker leaves, a pod without a controller is lost.
+    let workers = ["s02", "s03", "s04"];
+    fleet.rack.cluster("web", |cluster| {
+        for worker in workers {
+            let name = format!("debug/{worker}");
+            let pod = cluster.add_pod(&name, PodController::None, 0, Bytes(0));
+            pod.node = Some(worker.to_owned());
+        }
+    });
+    let remove = "pool resize web --remove s04";
+    let plan = eventually("the pods are observed", || {
+        let plan = fleet.json(&format!("{remove} --plan-only"));
+        plan["workloads"]
+            .to_string()
+            .contains("debug/")
+            .then_some(plan)
+    });
+
+    let accept = format!(
+        "--plan {} --confirm web",
+        &plan["id"].as_str().unwrap()[..4]
+    );
+    let output = fleet.run(&format!("{remove} --confirm web --wait"));
+    assert_output(&output, 1, "cause: loses 1 pod without a controller");
+    assert_output(&output, 1, &format!("{remove} {accept}`"));
+    assert_eq!(runs(&fleet), 1);
+    let output = fleet.run(&format!("{remove} {accept} --wait"));
+    assert_output(&output, 0, "succeeded");
+    fleet.await_healthy("web");
+
+    let smaller = "web: {cores: 8}";
+    let output = with_file(&fleet, "apply --confirm web --plan nope", smaller);
+    assert_output(&output, 1, "cause: web: loses 1 pod without a controller");
+    assert_eq!(runs(&fleet), 2);
+    let (_, id) = output.stderr.rsplit_once("`--plan ").unwrap();
+    let accept = format!("apply --confirm web --plan {}", &id[..4]);
+    assert_output(&with_file(&fleet, &accept, smaller), 0, "web: in sync");
+
+    let output = fleet.run("pool destroy web --confirm web --wait");
+    assert_output(&output, 0, "succeeded");
 }
 
 #[test]

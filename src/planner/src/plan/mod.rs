@@ -35,6 +35,7 @@ pub mod policy;
 pub mod procedures;
 pub mod scheduler;
 pub mod script;
+mod side_effects;
 pub mod site;
 pub mod sizing;
 pub mod step;

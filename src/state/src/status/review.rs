@@ -7,7 +7,6 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{
         MemberChange, Phase, Step, WarningKind,
-        format::list,
         pods::{Allocatable, WorkloadImpact, WorkloadResult},
     },
 };

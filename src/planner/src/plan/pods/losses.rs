@@ -215,6 +215,6 @@ impl PodImpact {
     }
 }
 
-fn describe(loss: Loss, pods: &[&AffectedPod], limit: usize) -> String {
+pub(super) fn describe(loss: Loss, pods: &[&AffectedPod], limit: usize) -> String {
     format!("{}: {}", loss.describe(pods.len()), names(pods, limit))
 }

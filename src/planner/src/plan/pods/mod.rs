@@ -350,16 +350,55 @@ impl PodImpact {
             .rescheduling
             .as_ref()
             .map(|rescheduling| (rescheduling.pending > 0, self.unschedulable_workloads()));
-        let loss_kinds: Vec<_> = self.by_loss().into_keys().collect();
-        let ended = self.workloads_where(WorkloadResult::ends_pods);
+
+        let mut losses = BTreeSet::new();
+        for (loss, pods) in self.by_loss() {
+            losses.extend(
+                pods.iter()
+                    .map(|affected| (loss, affected.pod.workload_key())),
+            );
+        }
 
         serde_json::json!([
             self.accepted_losses(),
-            loss_kinds,
+            losses,
             protected,
             pending,
-            ended
+            self.failures()
         ])
+    }
+
+    /// Returns each result that is a `✕`, with its workload.
+    fn failures(&self) -> BTreeSet<(&Workload, WorkloadResult)> {
+        let mut failures = BTreeSet::new();
+        for impact in self.workloads() {
+            let results = impact.concerns().into_iter().map(|concern| concern.result);
+            let failing = results.filter(|result| result.is_failure());
+            failures.extend(failing.map(|result| (&impact.workload, result)));
+        }
+        failures
+    }
+
+    /// Describes every `✕` and every permanent loss, naming at most `limit` pods of each kind.
+    pub(crate) fn harms(&self, limit: usize) -> Vec<String> {
+        let mut harms = Vec::new();
+        for (loss, pods) in self.by_loss() {
+            if loss.result() != WorkloadResult::Waits {
+                harms.push(format!("loses {}", losses::describe(loss, &pods, limit)));
+            }
+        }
+
+        // A bare pod is among the losses.
+        let failing = self
+            .workloads()
+            .iter()
+            .filter(|impact| impact.result().is_failure() && !impact.workload.is_bare_pod());
+        for impact in failing.take(limit) {
+            harms.push(format!("{}: {}", impact.workload, impact.describe()));
+        }
+
+        harms.extend(self.unschedulable());
+        harms
     }
 
     /// Appends a description of every way in which this is worse than `old`.

@@ -1,5 +1,7 @@
 //! Pool alerts: API availability, quorum, capacity, patching and backups.
 
+use std::collections::BTreeSet;
+
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     AutomationMode, BackupStatus, Bytes, Capacity, ClusterStatus, Hint, NodeStatus, Pool, Role,
@@ -13,7 +15,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{Request, Resize},
-    plan::{pods::PendingCauses, procedures::control_planes},
+    plan::{format::list, pods::PendingCauses, procedures::control_planes},
 };
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -269,10 +271,18 @@ fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<
         return None;
     }
 
-    let pods = match cluster.pending {
+    let mut pods = match cluster.pending {
         1 => "1 pod is Pending".to_owned(),
         count => format!("{count} pods are Pending"),
     };
+
+    let templates = cluster.pending_pods.keys();
+    let workloads: BTreeSet<_> = templates
+        .map(|id| &cluster.templates[*id].workload)
+        .collect();
+    if !workloads.is_empty() {
+        pods = format!("{pods} ({})", list(workloads, 2));
+    }
 
     let causes = PendingCauses::of(cluster);
     let message = if causes.other == cluster.pending {
