@@ -24,7 +24,7 @@ use super::{
 use crate::json::NodePreviewJson;
 
 /// The command whose output `--objects` reads.
-const RECORD_COMMAND: &str = "kubectl get nodes,pods,pdb,pv,pvc,sc,ds,deploy,rs,sts,jobs,svc,validatingwebhookconfigurations,mutatingwebhookconfigurations -A -o json --show-managed-fields";
+const RECORD_COMMAND: &str = "kubectl get nodes,pods,pdb,pv,pvc,sc,ds,deploy,rs,sts,jobs,svc,ns,validatingwebhookconfigurations,mutatingwebhookconfigurations -A -o json --show-managed-fields";
 
 /// A node of any cluster, and where to read that cluster.
 #[derive(Debug, Args)]

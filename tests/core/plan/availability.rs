@@ -1,14 +1,22 @@
 //! Whether a preview says that a workload, its Services and its webhooks stay up.
 
+use pooldeck_model::{
+    cluster::replacement::{ReplacementFinding, ReplacementProblem},
+    pool::patching::PatchingSettings,
+};
 use pooldeck_planner::{
     ops::{Plan, Reboot, Request},
-    plan::Confirmation,
+    plan::{
+        Confirmation,
+        pods::{DrainPurpose, NodePreview},
+    },
 };
 use serde_json::{Value, json};
 
 use super::{
     fixtures::{maintain, name, pool, remove},
     preview,
+    verdicts::findings,
     workloads::{HOST, pod, results, web},
 };
 
@@ -302,5 +310,36 @@ fn released_pod_is_neither_a_loss_nor_evicted_again() {
     assert_eq!(
         web(&objects).observed.pools["web"].released_pods["a/shop-1"],
         "77"
+    );
+}
+
+#[test]
+fn autoscaling_accepts_a_short_outage_but_not_a_webhook_that_cannot_recover() {
+    let blocker = |objects: &[Value]| {
+        let status = &web(objects).observed.pools["web"];
+        let settings = PatchingSettings::default();
+        let preview = NodePreview::new(status, &settings, "s03", DrainPurpose::Remove);
+        preview.unwrap().scale_down_blocker
+    };
+
+    assert_eq!(blocker(&recreated()), None);
+    assert_eq!(
+        blocker(&with_webhook(single_replica(), "pods", &json!({}))),
+        None
+    );
+    let reason = blocker(&with_webhook(recreated(), "pods", &json!({})));
+    assert!(reason.unwrap().contains("its own webhook"));
+}
+
+#[test]
+fn full_quota_takes_back_the_promise_and_the_passed_budget() {
+    let mut fixture = web(&with(single_replica(), budget("minAvailable", &json!(1))));
+    findings(&mut fixture, "shop").push(ReplacementFinding {
+        problem: ReplacementProblem::CannotReplaceFirst("its quota is full".to_owned()),
+        pods: None,
+    });
+    assert_eq!(
+        results(&fixture.plan(&remove(&["s03"])).unwrap()),
+        ["a/shop: Blocked by PDB a/shop; down until its new pod is Ready: its quota is full"]
     );
 }

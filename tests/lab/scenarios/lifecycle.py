@@ -10,6 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from harness.lab import FIXTURES, IMAGES, Scenario, eventually
 
 SLEEP = {"name": "sleep", "image": f"{IMAGES}/busybox:1", "command": ["sleep", "1000000"]}
+# The fields of a pod whose emptyDir counts as data.
+WITH_DATA = {
+    "volumes": [{"name": "v", "emptyDir": {}}],
+    "containers": [SLEEP | {"volumeMounts": [{"name": "v", "mountPath": "/data"}]}],
+}
 
 
 # A foreign link and firewall rule that resemble those of Kubernetes.
@@ -205,7 +210,7 @@ class Lifecycle(Scenario):
         self.lab.kubectl(plane, "apply", "-f", "-", stdin=json.dumps(ephemeral_workloads(blocked_server)))
         for name in ("kept", "scratch"):
             self.lab.kubectl(plane, "rollout", "status", f"deployment/{name}", "--timeout=120s")
-        preview = lambda: self.lab.pooldeck("pool", "resize", "web", *out, "--plan-only")
+        preview = lambda: self.lab.pooldeck("pool", "resize", "web", *out, "--plan-only", "-v")
         expected = (
             "ephemeral data of 1 pod: default/scratch-",
             f"without a controller: default/alone ({blocked_server})",
@@ -293,7 +298,7 @@ def ephemeral_workloads(node: str) -> dict:
     return {
         "apiVersion": "v1",
         "kind": "List",
-        "items": [deployment("scratch", node, volumes=[{"name": "v", "emptyDir": {}}]), bare_pod],
+        "items": [deployment("scratch", node, **WITH_DATA), bare_pod],
     }
 
 
@@ -339,8 +344,7 @@ def pinned_workload(node: str) -> dict:
         "nodeSelector": {"kubernetes.io/hostname": node},
         "tolerations": [{"operator": "Exists"}],
         "terminationGracePeriodSeconds": 1,
-        "volumes": [{"name": "v", "emptyDir": {}}],
-        "containers": [SLEEP],
+        **WITH_DATA,
     }
     labels = {"app": "pinned"}
     spec = {

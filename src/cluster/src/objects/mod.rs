@@ -11,10 +11,12 @@
 //! A node or a namespace's user writes most of these objects, so every name and text in a summary is
 //! bounded, and can be printed.
 
+pub mod annotations;
 mod budget;
 mod config_map;
 mod controller;
 mod deployment;
+mod empty_dir;
 mod event;
 mod job;
 pub mod local_data;
@@ -36,6 +38,7 @@ pub use self::{
     config_map::ConfigMap,
     controller::Controller,
     deployment::Deployment,
+    empty_dir::is_virtual_machine,
     event::Event,
     job::{Job, JobState},
     node::{Node, NodeCondition, NodeTaint},

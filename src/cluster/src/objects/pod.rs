@@ -47,6 +47,8 @@ pub struct Pod {
 
     /// See [`local_data::exists`].
     pub has_local_data: bool,
+    /// It has an `emptyDir` that counts as data only in a pool with `protect_empty_dirs`.
+    pub has_scratch_space: bool,
     /// Its PersistentVolumeClaims, as `NAMESPACE/NAME`.
     pub claims: Vec<String>,
     /// Those of `claims` that are deleted with the pod.
@@ -147,6 +149,7 @@ impl Pod {
             release: Release::of(metadata),
 
             has_local_data: local_data::exists(pod),
+            has_scratch_space: local_data::has_scratch_space(pod),
             claims: claims.collect(),
             ephemeral_claims: local_data::ephemeral_claims(pod).collect(),
             ignores_cordon: ignores_cordon(metadata, spec),

@@ -12,7 +12,7 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, NodeCondition, Taint},
 };
 use kube::{ResourceExt, core::PartialObjectMeta};
-use pooldeck_cluster::objects::{Budget, Deployment, Service};
+use pooldeck_cluster::objects::{Budget, Deployment, Service, annotations};
 use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::{
@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use super::{
     claims::{Claims, provisions_on_demand, summarize_claim},
-    constraints, node_data,
+    node_data,
     origin::Watched,
     owners::{CachedOwners, summarize_owner},
     pdb,
@@ -94,10 +94,8 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .collect(),
         managed: managed(node),
         data: node_data::declared(node),
-        scale_down_disabled: constraints::autoscaler_annotation(
-            &node.metadata,
-            "scale-down-disabled",
-        ) == Some("true"),
+        scale_down_disabled: annotations::autoscaler(&node.metadata, "scale-down-disabled")
+            == Some("true"),
         max_pods: allocatable
             .and_then(|all| all.get("pods")?.0.parse().ok())
             .unwrap_or(0),
@@ -206,8 +204,8 @@ pub(super) struct CachedObjects<'a> {
     pub serving: ServingObjects<'a>,
 }
 
-/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,pvc,sc,ds,rs,jobs -A -o json
-/// --show-managed-fields`.
+/// Builds a status from the items of `kubectl get -A -o json --show-managed-fields`, for the kinds that
+/// the watch follows.
 ///
 /// # Errors
 /// If an object is malformed.
@@ -325,6 +323,7 @@ pub(super) fn build_status(
         budgets,
         volumes,
         nodes,
+        settings,
         is_replaced_first,
         observed_at,
     );

@@ -43,8 +43,8 @@ use super::{
     owners::{CachedOwners, summarize_owner},
     pods,
     replacements::{CheckRequests, Checker},
-    services::{ServingObjects, summarize_namespace},
     retries,
+    services::{ServingObjects, summarize_namespace},
     session::Session,
     snapshot, usage, volumes,
     warnings::WarningCache,
@@ -349,9 +349,7 @@ pub(super) async fn follow(
         }
 
         let awaits_lists = match purpose {
-            Purpose::Pool(_) => {
-                !caches.has_workloads() && state.started.elapsed() < OWNERS_TIMEOUT
-            }
+            Purpose::Pool(_) => !caches.has_workloads() && state.started.elapsed() < OWNERS_TIMEOUT,
             Purpose::Preview(_) => {
                 if let Some(reason) = state.lists.fatal_error() {
                     return WatchError::Unreachable(reason);

@@ -10,7 +10,6 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{
         MemberChange, Phase, Step, WarningKind,
-        format::list,
         pods::{Allocatable, NodePreview, PodImpact, WorkloadImpact, WorkloadResult},
     },
 };
@@ -223,7 +222,12 @@ fn risks(plan: &Plan) -> Vec<Finding> {
             }
         });
     }
-    risks.extend(pod_risks(&summary.pods, named_losses(plan)));
+
+    // The warning of a destroy covers everything that its pods lose.
+    if !plan.destroys_pool() {
+        risks.extend(pod_losses(&summary.pods));
+    }
+    risks.extend(pod_risks(&summary.pods));
 
     if let Some(near_match) = &summary.near_match
         && plan.falls_short()
@@ -239,8 +243,8 @@ fn risks(plan: &Plan) -> Vec<Finding> {
 
 /// Lists the risks of a drain in a cluster that is not a pool, as in [`PlanReview::risks`].
 pub fn node_risks(preview: &NodePreview) -> Vec<Finding> {
-    let pods = &preview.pods;
-    let risks = pod_risks(pods, pods.lost_by_result(NAMED_PODS));
+    let mut risks = pod_losses(&preview.pods);
+    risks.extend(pod_risks(&preview.pods));
     arrange(risks, &preview.unknown, None)
 }
 
@@ -257,19 +261,12 @@ fn arrange(mut risks: Vec<Finding>, unknown: &[String], pool: Option<&Pool>) -> 
     risks
 }
 
-/// Reports `losses`, and the other risks to the evicted pods.
-fn pod_risks(pods: &PodImpact, losses: Vec<(WorkloadResult, String)>) -> Vec<Finding> {
+/// Reports the risks to the evicted pods, apart from what they lose.
+fn pod_risks(pods: &PodImpact) -> Vec<Finding> {
     let mut risks = refused_evictions(pods);
-    for (result, loss) in losses {
-        let health = if result.is_failure() {
-            Health::Down
-        } else {
-            Health::Degraded
-        };
-        risks.push(Finding::risk(health, &loses(&loss)));
-    }
     risks.extend(pods_not_replaced(pods));
     risks.extend(unschedulable_pods(pods));
+    risks.extend(disrupted_workloads(pods));
     risks.extend(interrupted_workloads(pods));
 
     let mut warnings = pods.blocked(NAMED_PODS);
@@ -295,9 +292,8 @@ fn pods_not_replaced(pods: &PodImpact) -> Option<Finding> {
         return None;
     }
 
-    let names = list(workloads.iter().map(|impact| &impact.workload), NAMED_PODS);
     let text = format!(
-        "{} will not be replaced: {names}",
+        "{} will not be replaced",
         format::count(pods as usize, "pod")
     );
     let mut finding = Finding::risk(Health::Down, &text);
@@ -312,6 +308,23 @@ fn unschedulable_pods(pods: &PodImpact) -> Option<Finding> {
         result == WorkloadResult::Unschedulable
     });
     Some(finding)
+}
+
+/// Reports the workloads that ask not to be evicted, or whose other pods an eviction interrupts.
+fn disrupted_workloads(pods: &PodImpact) -> Option<Finding> {
+    let details = reasons(pods.workloads(), |result| {
+        result == WorkloadResult::Disrupted
+    });
+    if details.is_empty() {
+        return None;
+    }
+
+    let workloads = format::count(details.len(), "workload");
+    let text = format!("interrupts {workloads} that should not be evicted");
+    Some(Finding {
+        details,
+        ..Finding::risk(Health::Degraded, &text)
+    })
 }
 
 /// Reports the evictions that something other than a PodDisruptionBudget refuses.
@@ -414,13 +427,14 @@ fn loses(what: &str) -> String {
     format!("loses {what}")
 }
 
-/// Returns the pod losses that are listed as risks. The warning of a destroy covers all of them.
-fn named_losses(plan: &Plan) -> Vec<(WorkloadResult, String)> {
-    if plan.destroys_pool() {
-        Vec::new()
-    } else {
-        plan.summary.pods.lost_by_result(NAMED_PODS)
-    }
+/// Reports what pods lose.
+fn pod_losses(pods: &PodImpact) -> Vec<Finding> {
+    let losses = pods.summarize_losses(NAMED_PODS);
+    let findings = losses.into_iter().map(|loss| Finding {
+        details: Vec::from_iter(loss.pods),
+        ..Finding::risk(loss.result.into(), &loses(&loss.text))
+    });
+    findings.collect()
 }
 
 /// Lists the checks that a plan has passed. One that failed or could not run is left out.
@@ -580,7 +594,10 @@ fn details(plan: &Plan) -> Vec<String> {
 
     // Repeat a list of pods only if the risks do not show it in full.
     let mut shown = pods.blocked(NAMED_PODS);
-    shown.extend(named_losses(plan).into_iter().map(|(_, loss)| loss));
+    if !plan.destroys_pool() {
+        let losses = pods.summarize_losses(NAMED_PODS);
+        shown.extend(losses.into_iter().map(|loss| loss.text));
+    }
     let is_new = |text: &String| !shown.contains(text);
     let lost = pods.lost(usize::MAX).into_iter().filter(is_new);
     let mut details: Vec<_> = lost.map(|loss| loses(&loss)).collect();

@@ -215,14 +215,14 @@ fn may_strand_pods(plan: &Plan, members: &PatchSurvey<'_>) -> bool {
     plan.summary.pods_may_not_start || lacks_room
 }
 
-/// Returns the workloads that would not be as they were once all servers are back. A pool in `auto`
-/// mode accepts the loss of bare pods and temporary data.
+/// Returns the workloads that would not be as they were once all servers are back, or that must not be
+/// evicted. A pool in `auto` mode accepts the loss of bare pods and temporary data.
 fn broken_workloads(pods: &PodImpact) -> impl Iterator<Item = &WorkloadImpact> {
     let without_data = pods
         .workloads()
         .iter()
         .filter(|impact| impact.pods_with(WorkloadResult::LeavesData) > 0);
-    pods.not_replaced().chain(without_data)
+    pods.not_replaced().chain(without_data).chain(pods.vetoed())
 }
 
 /// Returns whether a drain of `server` would evict a pod of one of `workloads`.

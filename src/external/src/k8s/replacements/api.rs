@@ -7,6 +7,7 @@ use std::{fmt::Display, sync::Arc};
 
 use axum::http::{Request, header, request::Builder};
 use kube::{Client, client::Body, core::Status};
+use pooldeck_cluster::objects::Release;
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -18,7 +19,10 @@ use super::{
     batch::{Batch, Source},
     memo::Memo,
 };
-use crate::k8s::backends::printable;
+use crate::k8s::{
+    backends::printable,
+    session::{STRATEGIC_MERGE_PATCH, release_patch},
+};
 
 /// Makes the API server omit everything but `metadata`. It has no fallback to the whole object.
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
@@ -181,6 +185,21 @@ impl Namespace {
         };
         self.submit(dry_run(&format!("{path}/eviction")), action, &eviction)
             .await
+    }
+
+    /// Releases a pod from its ReplicaSet in a dry run.
+    pub async fn try_release(&self, pod: &str, release: &Release) -> Checked<Response> {
+        let path = self.object_path("v1", "pods", pod)?;
+        let request = Request::patch(format!("{path}?dryRun=All"))
+            .header(header::CONTENT_TYPE, STRATEGIC_MERGE_PATCH);
+        let action = Action {
+            verb: "patch",
+            subresource: "",
+            user: None,
+            description: "dry runs of changes to pods",
+        };
+        let patch = json!({"metadata": release_patch(release)});
+        self.submit(request, action, &patch).await
     }
 
     fn path(&self, api_version: &str, plural: &str) -> String {

@@ -33,7 +33,7 @@ const MAX_KEPT_BYTES: usize = 16 << 20;
 /// Leaves a check most of its time if a list hangs.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The resources whose rules can refuse an eviction.
+/// The resources whose rules can refuse an eviction or the release of a pod.
 const ADMISSION_RESOURCES: [&str; 3] = [
     "validatingwebhookconfigurations",
     "mutatingwebhookconfigurations",
@@ -42,6 +42,9 @@ const ADMISSION_RESOURCES: [&str; 3] = [
 
 /// The names by which a rule matches evictions. `*` matches no subresource.
 const EVICTION_PATTERNS: [&str; 4] = ["pods/eviction", "pods/*", "*/eviction", "*/*"];
+
+/// The names by which a rule matches pods.
+const POD_PATTERNS: [&str; 3] = ["pods", "*", "*/*"];
 
 /// A list that can replace reads.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,7 +90,8 @@ pub(super) struct Lister {
 pub(super) struct Batch {
     lister: Lister,
     lists: BTreeMap<Source, SharedList>,
-    admission_covers_evictions: OnceCell<bool>,
+    /// The rules of all webhooks and policies. `None` if they could not be listed.
+    admission_rules: OnceCell<Option<Vec<RuleWithOperations>>>,
 }
 
 #[derive(Default)]
@@ -156,7 +160,7 @@ impl Batch {
         Self {
             lister,
             lists: BTreeMap::new(),
-            admission_covers_evictions: OnceCell::new(),
+            admission_rules: OnceCell::new(),
         }
     }
 
@@ -195,27 +199,45 @@ impl Batch {
 
     /// Returns whether a webhook or a policy may judge evictions. If none does, only budgets refuse one.
     pub async fn admission_covers_evictions(&self) -> bool {
-        let answer = self.admission_covers_evictions.get_or_init(|| async {
+        self.admission_covers(&EVICTION_PATTERNS, "CREATE").await
+    }
+
+    /// Returns whether a webhook or a policy may judge a change to a pod.
+    pub async fn admission_covers_pod_updates(&self) -> bool {
+        self.admission_covers(&POD_PATTERNS, "UPDATE").await
+    }
+
+    async fn admission_covers(&self, resources: &[&str], operation: &str) -> bool {
+        let rules = self.admission_rules.get_or_init(|| async {
             let lists = ADMISSION_RESOURCES.map(|resource| async move {
                 let uri = format!("/apis/admissionregistration.k8s.io/v1/{resource}");
-                let objects = self.lister.list::<AdmissionObject>(&uri).await;
-                objects.is_none_or(|objects| objects.iter().any(AdmissionObject::covers_evictions))
+                self.lister.list::<AdmissionObject>(&uri).await
             });
-            futures::future::join_all(lists).await.contains(&true)
+
+            let mut rules = Vec::new();
+            for objects in futures::future::join_all(lists).await {
+                rules.extend(objects?.into_iter().flat_map(AdmissionObject::into_rules));
+            }
+            Some(rules)
         });
-        *answer.await
+        let Some(rules) = rules.await else {
+            return true;
+        };
+
+        let lists_any = |values: &Option<Vec<String>>, wanted: &[&str]| {
+            let mut values = values.iter().flatten();
+            values.any(|value| wanted.contains(&value.as_str()))
+        };
+        rules.iter().any(|rule| {
+            lists_any(&rule.resources, resources) && lists_any(&rule.operations, &[operation, "*"])
+        })
     }
 }
 
 impl AdmissionObject {
-    fn covers_evictions(&self) -> bool {
-        let of_policy = self.spec.iter().flat_map(|spec| &spec.match_constraints);
-        self.webhooks
-            .iter()
-            .flatten()
-            .chain(of_policy)
-            .flat_map(|matched| matched.rules.iter().flatten())
-            .flat_map(|rule| rule.resources.iter().flatten())
-            .any(|resource| EVICTION_PATTERNS.contains(&resource.as_str()))
+    fn into_rules(self) -> impl Iterator<Item = RuleWithOperations> {
+        let of_policy = self.spec.and_then(|spec| spec.match_constraints);
+        let all = self.webhooks.into_iter().flatten().chain(of_policy);
+        all.flat_map(|matched| matched.rules.unwrap_or_default())
     }
 }

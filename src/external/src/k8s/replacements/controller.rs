@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::ResourceExt;
+use pooldeck_cluster::objects::{Release, release::TEMPLATE_HASH_LABEL};
 use pooldeck_model::cluster::replacement::ReplacementProblem;
 use serde_json::{Value, json};
 
@@ -156,6 +157,17 @@ impl Controller {
             ));
         }
         None
+    }
+
+    /// Returns what a drain would change to release `pod`, if this is a Deployment's `ReplicaSet`.
+    pub fn release(&self, pod: &Pod) -> Option<Release> {
+        let mut owners = items(&self.object["metadata"]["ownerReferences"]).iter();
+        let deployment = owners.find(|owner| owner["kind"] == "Deployment")?;
+        Some(Release {
+            template_hash: pod.labels().get(TEMPLATE_HASH_LABEL)?.clone(),
+            deployment: deployment["name"].as_str()?.to_owned(),
+            deployment_uid: deployment["uid"].as_str()?.to_owned(),
+        })
     }
 
     /// Returns whether an edit changes the template without replacing or marking the running pods.

@@ -23,6 +23,8 @@ pub(super) struct PodGroup {
     pub sample_node: String,
     /// A PodDisruptionBudget forbids the sample's eviction, which the snapshot already reports.
     pub is_blocked: bool,
+    /// It has the only Ready pod of a Deployment, which a drain would replace first.
+    pub has_last_ready_pod: bool,
     pub pods_by_node: BTreeMap<String, u32>,
 }
 
@@ -59,10 +61,12 @@ pub(super) fn group_pods<'a>(
 ) -> BTreeMap<&'a Workload, BTreeMap<u64, PodGroup>> {
     let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut pods_by_node: BTreeMap<_, usize> = BTreeMap::new();
+    let mut ready_pods: BTreeMap<_, usize> = BTreeMap::new();
     for pod in evictable(objects).filter(|pod| workloads.contains(pod.workload)) {
         let key = (pod.workload, pod.revision);
         members.entry(key).or_default().push(pod);
         *pods_by_node.entry(pod.node).or_default() += 1;
+        *ready_pods.entry(pod.workload).or_default() += usize::from(pod.pod.readiness.is_ready);
     }
 
     let mut groups: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
@@ -79,6 +83,9 @@ pub(super) fn group_pods<'a>(
         }
 
         let mut group = sample.group(objects);
+        group.has_last_ready_pod = workload.is_deployment()
+            && ready_pods[workload] == 1
+            && pods.iter().any(|member| member.pod.readiness.is_ready);
         for pod in &pods {
             *group.pods_by_node.entry(pod.node.to_owned()).or_default() += 1;
         }
@@ -98,7 +105,7 @@ impl Evictable<'_> {
             sample: name.to_owned(),
             sample_node: self.node.to_owned(),
             is_blocked: matches!(eviction, Some(Eviction::Blocked(_))),
-            pods_by_node: BTreeMap::new(),
+            ..PodGroup::default()
         }
     }
 

@@ -6,8 +6,9 @@
 //! 1. evicts it in a dry run (`api`);
 //! 2. reads its controller, and builds the pod that the controller would create (`controller`, `job`);
 //! 3. creates that pod in a dry run, in the controller's name (`api`, `quota`);
-//! 4. compares it with the running pod, on which the scheduling prediction is based (`difference`); and
-//! 5. looks up the objects that it refers to (`references`).
+//! 4. compares it with the running pod, on which the scheduling prediction is based (`difference`);
+//! 5. asks whether it could run beside the old one, if that is a Deployment's last Ready pod; and
+//! 6. looks up the objects that it refers to (`references`).
 //!
 //! A dry run passes through admission, but stores nothing. An operator's pod gets only the first step.
 //!
@@ -262,7 +263,7 @@ async fn check_group(
             problems.extend(check_eviction(namespace, scope, group).await);
         }
         if scope.replaces {
-            check_pod(namespace, group, &mut problems).await?;
+            check_pod(namespace, scope, group, &mut problems).await?;
         }
         Checked::Ok(())
     };
@@ -306,6 +307,7 @@ async fn check_eviction(
 /// Adds the problems of replacing the group's sample to `problems`, until one makes the rest irrelevant.
 async fn check_pod(
     namespace: &Namespace,
+    scope: Scope,
     group: &PodGroup,
     problems: &mut Vec<ReplacementProblem>,
 ) -> Checked<()> {
@@ -357,8 +359,39 @@ async fn check_pod(
         )));
     }
 
+    if scope.evicts && group.has_last_ready_pod {
+        if matches!(admission, Some(Admission::QuotaFull)) {
+            let reason = "its quota has no room for an extra pod".to_owned();
+            problems.push(ReplacementProblem::CannotReplaceFirst(reason));
+        } else {
+            let refusal = check_release(namespace, &controller, &running).await;
+            let refusal = if_permitted(refusal, problems)?;
+            problems.extend(refusal.flatten());
+        }
+    }
+
     let spec = replacement.spec.unwrap_or_default();
     references::check(namespace, &spec, problems).await
+}
+
+/// Returns how a webhook or a policy refuses the release of a pod from its ReplicaSet.
+async fn check_release(
+    namespace: &Namespace,
+    controller: &Controller,
+    pod: &Pod,
+) -> Checked<Option<ReplacementProblem>> {
+    let Some(release) = controller.release(pod) else {
+        return Ok(None);
+    };
+    if !namespace.batch.admission_covers_pod_updates().await {
+        return Ok(None);
+    }
+
+    let Response::Refused(refusal) = namespace.try_release(&pod.name_any(), &release).await? else {
+        return Ok(None);
+    };
+    let reason = format!("its labels cannot be changed: {}", refusal.reason());
+    Ok(Some(ReplacementProblem::CannotReplaceFirst(reason)))
 }
 
 /// Creates `pod` in a dry run, as the replacement of `running`. Fails if it is rejected.

@@ -9,7 +9,10 @@ use pooldeck_model::cluster::replacement::CheckDemand;
 use serde_json::json;
 
 use super::{allowance::MAX_REQUESTS, *};
-use crate::k8s::pods::{CachedPod, summarize_pod};
+use crate::k8s::{
+    pods::{CachedPod, summarize_pod},
+    services::ServingObjects,
+};
 
 /// The lists with which a batch finds out whether admission covers evictions.
 const ADMISSION_LISTS: usize = 3;
@@ -54,7 +57,7 @@ impl Server {
 
         if path.ends_with("/validatingwebhookconfigurations") {
             let resource = self.eviction.as_ref().map_or("*", |_| "pods/eviction");
-            return json!({"items": [{"webhooks": [{"rules": [{"resources": [resource]}]}]}]});
+            return json!({"items": [{"webhooks": [{"rules": [{"resources": [resource], "operations": ["CREATE"]}]}]}]});
         }
         if path == "/api/v1/pods" {
             return json!({"items": self.pods});
@@ -136,6 +139,7 @@ impl Cached {
             volumes: None,
             claims: None,
             daemon_sets: None,
+            serving: ServingObjects::default(),
         }
     }
 }

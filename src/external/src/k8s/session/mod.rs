@@ -19,6 +19,7 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::{sync::OnceCell, time::Instant};
 
 use self::{host::Host, reads::ResourceType, requests::Requests};
+pub(super) use self::{requests::STRATEGIC_MERGE_PATCH, writes::release_patch};
 use super::{SessionError, watch::sanitized_config};
 use crate::ssh::{ScriptOutput, openssh::OpenSsh, relay::Relay};
 

@@ -39,6 +39,8 @@ const MAX_LIST_BYTES: usize = 128 << 20;
 /// Makes the API server omit everything but the `metadata` of a list's objects.
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
+pub(in crate::k8s) const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
+
 /// The path of a type's objects, in one namespace or in all.
 #[derive(Debug, Clone)]
 pub(super) struct Collection {
@@ -219,8 +221,7 @@ impl Requests {
 
     /// Sends a strategic merge patch, which can change one element of a list.
     pub async fn patch_strategically(&self, path: &str, patch: &Value) -> ApiResult<String> {
-        let content_type = "application/strategic-merge-patch+json";
-        self.write_as(content_type, Method::PATCH, path, patch)
+        self.write_as(STRATEGIC_MERGE_PATCH, Method::PATCH, path, patch)
             .await
     }
 

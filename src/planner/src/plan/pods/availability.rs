@@ -20,7 +20,7 @@ use pooldeck_model::{
 use super::{Concern, WorkloadImpact, WorkloadResult};
 use crate::plan::{
     format::list,
-    scheduler::{Cluster, Forecast},
+    scheduler::{Cluster, Forecast, NodeFate},
 };
 
 /// How many Services a workload's row names.
@@ -125,6 +125,20 @@ impl<'c, 'a> Availability<'c, 'a> {
         others
     }
 
+    /// Returns the outages that removing one node causes, by workload.
+    pub fn outages_without(&self, node: &str) -> Vec<(&'a Workload, Concern)> {
+        let forecast = self.cluster.drain_bounds(&[node], NodeFate::Deleted);
+        let mut workloads = BTreeMap::new();
+        self.assess(&[node], &forecast, &mut workloads);
+
+        let mut outages = Vec::new();
+        for (workload, impact) in workloads {
+            let concerns = impact.other_concerns.into_iter();
+            outages.extend(concerns.map(|concern| (workload, concern)));
+        }
+        outages
+    }
+
     fn continuity<'f>(
         &self,
         workload: &Workload,
@@ -217,7 +231,8 @@ impl<'c, 'a> Availability<'c, 'a> {
     }
 }
 
-/// Returns how many pods of each evictable template are certain to be Ready on a node.
+/// Returns how many pods of each template are certain to be Ready on a node, except those that serve
+/// only that node.
 fn ready_pods<'a>(
     status: &'a ClusterStatus,
     node: &'a NodeStatus,
@@ -232,8 +247,7 @@ fn ready_pods<'a>(
         if evictable.is_some_and(|pods| pods.unready.contains(&template.workload)) {
             unready = status.unready_pods.get(&id).copied().unwrap_or(0).max(1);
         }
-        template
-            .is_evictable()
+        (template.is_evictable() && !template.belongs_to_node)
             .then_some((id, pods.saturating_sub(unready)))
     })
 }

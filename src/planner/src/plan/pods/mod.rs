@@ -37,6 +37,7 @@ use pooldeck_model::{
         pods::{NamedPod, Resources},
         scheduling::Workload,
     },
+    host::network_mount::shared_mounts,
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +47,7 @@ pub use self::{
     cluster_view::ClusterView,
     data::DataFate,
     load::PoolLoad,
+    losses::LossSummary,
     new_node::allocatable,
     node_preview::{DrainPurpose, NodePreview},
     pending::PendingCauses,
@@ -71,6 +73,9 @@ pub(crate) const ANY_WORKLOAD: &str = "*";
 pub struct PodImpact {
     /// Pods that lose data or are protected by a PodDisruptionBudget.
     pub affected: Vec<AffectedPod>,
+    /// See [`EvictablePods::on_shared_mounts`](pooldeck_model::cluster::pods::EvictablePods::on_shared_mounts).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub on_shared_mounts: BTreeSet<String>,
     /// Describes what happens if a budget blocks the drain.
     pub if_blocked: String,
     /// The nodes stay in the pool, so their local volumes become available again.
@@ -160,17 +165,18 @@ impl PodImpact {
         fate: NodeFate,
         joining: &[(&ServerName, Capacity)],
     ) -> Self {
-        let joining: Vec<_> = joining
+        let new_nodes: Vec<_> = joining
             .iter()
             .map(|worker| new_node::new_node(context, pool, *worker))
             .collect();
 
         match ClusterView::of_pool(context, pool) {
             Some(cluster) if context.simulates_drains => {
-                self.simulate(cluster, batches, fate, &joining);
+                self.simulate(cluster, batches, fate, &new_nodes);
             }
             _ => self.assume_pods_move(),
         }
+        self.doubt_shared_mounts(context, pool, joining);
         self
     }
 
@@ -194,6 +200,39 @@ impl PodImpact {
         }
     }
 
+    /// Makes the workloads with data on shared mounts uncertain if a `joining` worker lacks one of those.
+    fn doubt_shared_mounts(
+        &mut self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        joining: &[(&ServerName, Capacity)],
+    ) {
+        if self.on_shared_mounts.is_empty() {
+            return;
+        }
+
+        let shared = shared_mounts(pool, context.observed);
+        let missing = joining.iter().find_map(|(server, _)| {
+            let mounts = &context.facts(server)?.devices.network_mounts;
+            Some((server, shared.difference(mounts).next()?))
+        });
+        let (Some((server, mount)), Some(rescheduling)) = (missing, &mut self.rescheduling) else {
+            return;
+        };
+
+        let reason = format!(
+            "may start on {server}, which has not mounted {}",
+            mount.target
+        );
+        for impact in &mut rescheduling.workloads {
+            let keys = [false, true].map(|is_volume| impact.workload.consent_key(is_volume));
+            if keys.iter().any(|key| self.on_shared_mounts.contains(key)) {
+                let doubt = Concern::new(WorkloadResult::Uncertain, impact.pods, &reason);
+                impact.other_concerns.push(doubt);
+            }
+        }
+    }
+
     /// Assesses only data loss and blocked evictions.
     pub(crate) fn losses(
         context: &PlanContext<'_>,
@@ -214,6 +253,9 @@ impl PodImpact {
             let Some(evictable) = node.and_then(|node| node.evictable.as_ref()) else {
                 continue;
             };
+
+            let shared = evictable.on_shared_mounts.iter().cloned();
+            impact.on_shared_mounts.extend(shared);
 
             let is_force_removed = lost.contains(server);
             for mut pod in evictable.named.iter().cloned() {
@@ -281,6 +323,13 @@ impl PodImpact {
         down.map(|impact| &impact.workload)
     }
 
+    /// Returns the workloads with a pod whose annotation asks that it is not evicted.
+    pub fn vetoed(&self) -> impl Iterator<Item = &WorkloadImpact> {
+        self.workloads()
+            .iter()
+            .filter(|impact| impact.eviction_veto.is_some())
+    }
+
     /// Returns the workloads about which the API server has not been asked.
     pub fn unchecked(&self) -> BTreeSet<&Workload> {
         self.workloads()
@@ -316,12 +365,13 @@ impl PodImpact {
             .filter(|affected| !affected.pod.blocked_by.is_empty() && !affected.pod.may_be_released)
     }
 
-    /// Lists, separated by spaces, the workloads whose loss the preview shows. The drain refuses
-    /// to lose any other.
+    /// Lists, separated by spaces, the workloads whose loss the preview shows, and those whose data
+    /// only looks local. The drain refuses to lose any other.
     pub fn accepted_losses(&self) -> String {
         let workloads: BTreeSet<String> = self
             .losing()
             .map(|affected| affected.pod.workload_key())
+            .chain(self.on_shared_mounts.iter().cloned())
             .collect();
         workloads.into_iter().collect::<Vec<_>>().join(" ")
     }
@@ -333,16 +383,55 @@ impl PodImpact {
             .rescheduling
             .as_ref()
             .map(|rescheduling| (rescheduling.pending > 0, self.unschedulable_workloads()));
-        let loss_kinds: Vec<_> = self.by_loss().into_keys().collect();
-        let ended = self.workloads_where(WorkloadResult::ends_pods);
+
+        let mut losses = BTreeSet::new();
+        for (loss, pods) in self.by_loss() {
+            losses.extend(
+                pods.iter()
+                    .map(|affected| (loss, affected.pod.workload_key())),
+            );
+        }
 
         serde_json::json!([
             self.accepted_losses(),
-            loss_kinds,
+            losses,
             protected,
             pending,
-            ended
+            self.failures()
         ])
+    }
+
+    /// Returns each result that is a `✕`, with its workload.
+    fn failures(&self) -> BTreeSet<(&Workload, WorkloadResult)> {
+        let mut failures = BTreeSet::new();
+        for impact in self.workloads() {
+            let results = impact.concerns().into_iter().map(|concern| concern.result);
+            let failing = results.filter(|result| result.is_failure());
+            failures.extend(failing.map(|result| (&impact.workload, result)));
+        }
+        failures
+    }
+
+    /// Describes every `✕` and every permanent loss, naming at most `limit` pods of each kind.
+    pub(crate) fn harms(&self, limit: usize) -> Vec<String> {
+        let mut harms = Vec::new();
+        for (loss, pods) in self.by_loss() {
+            if loss.result() != WorkloadResult::Waits {
+                harms.push(format!("loses {}", losses::describe(loss, &pods, limit)));
+            }
+        }
+
+        // A bare pod is among the losses.
+        let failing = self
+            .workloads()
+            .iter()
+            .filter(|impact| impact.result().is_failure() && !impact.workload.is_bare_pod());
+        for impact in failing.take(limit) {
+            harms.push(format!("{}: {}", impact.workload, impact.describe()));
+        }
+
+        harms.extend(self.unschedulable());
+        harms
     }
 
     /// Appends a description of every way in which this is worse than `old`.

@@ -5,17 +5,23 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use pooldeck_model::{Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName};
 use serde::{Deserialize, Serialize};
 
-use super::{losses::Loss, new_node::new_node, replacement::EvictedPods};
+use super::{
+    availability::Availability, losses::Loss, new_node::new_node, replacement::EvictedPods,
+};
 use crate::plan::{
     PlanContext, format,
     scheduler::{Cluster, NodeFate, Reason},
 };
 
-/// A pod that does not return as it was weighs as much as this many pods with an emptyDir.
+/// A pod that does not return as it was weighs as much as this many pods that lose ephemeral data.
+/// So does one whose annotation asks that it is not evicted.
 pub(crate) const OUTAGE_WEIGHT: usize = 100;
 
 /// Draining every node in turn takes quadratic time, so larger clusters get a cheaper estimate.
 pub(crate) const MAX_SIMULATED_NODES: usize = 100;
+
+/// How many workers are examined for outages before none is suggested in place of a harmful one.
+const MAX_ALTERNATIVES: usize = 10;
 
 /// Returns, by node, the weighted number of pods that removing it alone would harm. Zero is safe.
 pub fn removal_risks<'a>(cluster: &Cluster<'a>) -> BTreeMap<&'a str, usize> {
@@ -54,8 +60,11 @@ fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> usize
     let mut has_findings = false;
     for (pod, count) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
         let workload = &pod.workload;
-        if workload.is_job() || !workload.has_built_in_controller() {
+        if workload.is_job() || !(workload.has_built_in_controller() || pod.belongs_to_node) {
             risk += count as usize;
+        }
+        if pod.eviction_veto().is_some() {
+            risk += count as usize * OUTAGE_WEIGHT;
         }
         has_findings |= status
             .replacement_check(workload)
@@ -209,12 +218,18 @@ pub(crate) fn safer_removal(
             && risks.get(name.as_str()) == Some(&0)
             && !context.holds_replicas(name)
     });
-    let (name, _) = safe.min_by_key(|(_, member)| {
+    let mut safe: Vec<_> = safe.collect();
+    safe.sort_by_key(|(_, member)| {
         (
             member.capacity.cores.abs_diff(size.cores),
             member.capacity.memory.0.abs_diff(size.memory.0),
         )
-    })?;
+    });
+
+    let availability = Availability::new(&cluster, pool.patching.replace_first);
+    let mut closest = safe.into_iter().take(MAX_ALTERNATIVES);
+    let (name, _) =
+        closest.find(|(name, _)| availability.outages_without(name.as_str()).is_empty())?;
 
     // In a large cluster the risks are estimates, so confirm the choice with a full simulation.
     if scheduling_risk(&cluster, name.as_str()) > 0 {

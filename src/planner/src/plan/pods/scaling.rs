@@ -13,7 +13,10 @@ use pooldeck_model::{
     host::devices::count_gpus,
 };
 
-use super::{ClusterView, WorkloadResult, new_node::new_node, replacement::EvictedPods};
+use super::{
+    ClusterView, WorkloadResult, availability::Availability, new_node::new_node,
+    replacement::EvictedPods,
+};
 use crate::plan::{
     PlanContext,
     checks::stored_data,
@@ -401,6 +404,9 @@ pub(super) fn cluster_blocker(
             return Some(format!("{} {objection}", pod.workload));
         }
     }
+    if let Some(pod) = evictable.named.iter().find(|pod| pod.local_data) {
+        return Some(format!("{} has local data", pod.workload()));
+    }
     if let Some(blocker) = replacement_blocker(status, name, node) {
         return Some(blocker);
     }
@@ -413,6 +419,18 @@ pub(super) fn cluster_blocker(
         return Some(format!("{} is Pending and could use it", pod.workload));
     }
     rescheduling_blocker(&cluster, name, eviction)
+        .or_else(|| outage_blocker(&cluster, view.settings.replace_first, name))
+}
+
+/// Describes the first workload on `node` that may be down for longer than its new pod takes to start.
+///
+/// As for Cluster Autoscaler, that time alone is no obstacle. A PodDisruptionBudget makes it one.
+fn outage_blocker(cluster: &Cluster<'_>, replaces_first: bool, node: &str) -> Option<String> {
+    let outages = Availability::new(cluster, replaces_first).outages_without(node);
+    let (workload, concern) = outages
+        .into_iter()
+        .find(|(_, concern)| concern.result != WorkloadResult::Interrupted)?;
+    Some(format!("{workload}: {}", concern.describe(concern.pods)))
 }
 
 /// Describes the first workload on the node whose pods may not be replaced.
@@ -507,18 +525,22 @@ fn rescheduling_blocker(cluster: &Cluster<'_>, node: &str, eviction: Eviction) -
 
 /// Returns why a pod must not be evicted automatically. Its `safe-to-evict` annotation overrides
 /// the other rules.
-fn eviction_objection(pod: &PodTemplate) -> Option<&'static str> {
-    let workload = &pod.workload;
-    let is_system = workload.namespace == "kube-system" && workload.name != "coredns";
-    match pod.safe_to_evict {
-        Some(false) => Some("is annotated safe-to-evict=false"),
-        None if workload.is_bare_pod() => Some("has no controller"),
-        None if pod.needs_local_data => Some("has local data"),
-        None if is_system && pod.budget.is_none() => {
-            Some("is a system workload without a PodDisruptionBudget")
-        }
-        _ => None,
+fn eviction_objection(pod: &PodTemplate) -> Option<String> {
+    if let Some(annotation) = pod.eviction_veto() {
+        return Some(format!("is annotated {annotation}"));
     }
+    if pod.safe_to_evict == Some(true) {
+        return None;
+    }
+
+    let workload = &pod.workload;
+    if workload.is_bare_pod() {
+        return Some("has no controller".to_owned());
+    }
+
+    let is_system = workload.namespace == "kube-system" && workload.name != "coredns";
+    (is_system && pod.budget.is_none())
+        .then(|| "is a system workload without a PodDisruptionBudget".to_owned())
 }
 
 /// Returns the largest of a node's CPU, memory and GPU requests in percent of allocatable, rounded down.

@@ -23,6 +23,8 @@ pub enum WorkloadResult {
     LeavesData,
     /// A PodDisruptionBudget or a webhook forbids the eviction.
     Blocked,
+    /// An annotation asks that the pods are not evicted, or the eviction interrupts the rest of their gang.
+    Disrupted,
     /// Something could not be checked or predicted.
     Uncertain,
     /// The pods find no other node, and are down until their server returns.
@@ -76,6 +78,7 @@ impl WorkloadResult {
             | Self::Unschedulable
             | Self::LeavesData => WorkloadVerdict::Fails,
             Self::Blocked
+            | Self::Disrupted
             | Self::Waits
             | Self::LosesData
             | Self::Interrupted
@@ -102,7 +105,11 @@ impl WorkloadResult {
     pub const fn moves_pods(self) -> bool {
         matches!(
             self,
-            Self::LeavesData | Self::LosesData | Self::Interrupted | Self::Reschedules
+            Self::LeavesData
+                | Self::Disrupted
+                | Self::LosesData
+                | Self::Interrupted
+                | Self::Reschedules
         )
     }
 }
@@ -135,6 +142,7 @@ impl Concern {
             WorkloadResult::Likely => "likely",
             WorkloadResult::LeavesData
             | WorkloadResult::Blocked
+            | WorkloadResult::Disrupted
             | WorkloadResult::LosesData
             | WorkloadResult::Interrupted
             | WorkloadResult::Reschedules => return reason.clone(),
