@@ -184,7 +184,7 @@ devices() {
 # does not contact their servers.
 network_mounts() {
     types='nfs4?|cifs|smb3|ceph|fuse\.glusterfs|lustre|gpfs|beegfs'
-    sed -nE -e '\, /(var/lib/kubelet|run)/,d' -e "s/^([^ ]+ [^ ]+) ($types) rw[ ,].*/network_mount=\1/p" \
+    sed -nE -e '\,lib/kubelet/,d' -e "s/^([^ ]+ [^ ]+) ($types) rw[ ,].*/network_mount=\1/p" \
         /proc/mounts 2>/dev/null
 }
 disks() {

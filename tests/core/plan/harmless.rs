@@ -1,11 +1,15 @@
 //! Pods that only look endangered, each beside the similar pod that really is.
 
-use pooldeck_model::host::network_mount::{NetworkMount, shared_mounts};
+use pooldeck_model::{
+    FleetId, RunId, ScriptVerb,
+    host::network_mount::{NetworkMount, shared_mounts},
+};
 use pooldeck_planner::{
     ops::Plan,
     plan::{
         PlanContext, Site,
         pods::{Eviction, scale_down_blocker},
+        script::{RunEnv, script},
     },
     steps::Action,
 };
@@ -15,7 +19,7 @@ use super::{
     fixtures::{TestFleet, maintain, name, now, remove, resize},
     preview,
     verdicts::{confirmation, database, owned_by, row, summary},
-    workloads::{HOST, pod, web},
+    workloads::{self, HOST, pod},
 };
 
 /// The reason for typed confirmation if no pod is at risk.
@@ -47,9 +51,26 @@ fn removal_row(pods: &[Value]) -> String {
     row(&web(pods), &remove(&["s03"]))
 }
 
-fn drain_variable<'a>(plan: &'a Plan, name: &str) -> Option<&'a str> {
+fn drain_variable(plan: &Plan, name: &str) -> Option<String> {
     let drain = plan.steps.iter().find(|step| step.action == Action::Drain);
-    drain.unwrap().env.get(name).map(String::as_str)
+    let run = RunEnv::new(FleetId("f".to_owned()), RunId(1), None);
+    let mut script = script(drain.unwrap(), ScriptVerb::Apply, &run, plan);
+    script.env.remove(name)
+}
+
+/// Returns a pool with `objects`. Each pod of a ReplicaSet or StatefulSet gets a plain replica on
+/// s02, so that no eviction is an outage.
+fn web(objects: &[Value]) -> TestFleet {
+    let mut all = objects.to_vec();
+    for object in objects {
+        let owners = &object["metadata"]["ownerReferences"];
+        if owners[0]["apiVersion"] == "apps/v1" && object["spec"]["nodeName"] == "s03" {
+            let mut twin = pod(owners[0]["name"].as_str().unwrap(), "s02", "0", &json!({}));
+            twin["metadata"]["ownerReferences"] = owners.clone();
+            all.push(twin);
+        }
+    }
+    workloads::web(&all)
 }
 
 fn autoscaling_blocker(fixture: &TestFleet) -> Option<String> {
@@ -120,7 +141,7 @@ fn drain_gets_the_pools_rule_for_empty_dirs() {
 
     let pool = fixture.fleet.pools.get_mut("web").unwrap();
     pool.patching.protect_empty_dirs = true;
-    assert_eq!(drain_variable(&removal(&fixture), VARIABLE), Some("1"));
+    assert_eq!(drain_variable(&removal(&fixture), VARIABLE).unwrap(), "1");
 }
 
 #[test]
@@ -173,8 +194,8 @@ fn operators_pod_belongs_to_its_node_unless_it_has_data_or_does_a_users_work() {
     let plan = removal(&fixture);
     assert_eq!(confirmation(&plan), ROUTINE);
     assert_eq!(
-        drain_variable(&plan, "POOLDECK_PREDICTED_LOSSES"),
-        Some("a/InstanceManager/agent=1")
+        drain_variable(&plan, "POOLDECK_PREDICTED_LOSSES").unwrap(),
+        "a/InstanceManager/agent=1"
     );
 
     for (kind, path) in [
@@ -196,7 +217,7 @@ fn pinned_deployment_fails_unless_it_exists_for_its_node() {
     ] {
         let mut pod = mounting(replica(app), "/host", &host_path(path));
         pod["spec"]["nodeSelector"] = json!({HOST: "s03"});
-        let row = removal_row(&[pod]);
+        let row = row(&workloads::web(&[pod]), &remove(&["s03"]));
         assert!(row.starts_with(mark), "{app}: {row}");
     }
 }
@@ -270,7 +291,7 @@ fn host_path_follows_its_pod_only_on_a_mount_that_all_workers_share() {
 
         let plan = removal(&shared);
         assert_eq!(confirmation(&plan), ROUTINE);
-        assert_eq!(drain_variable(&plan, "POOLDECK_MAY_LOSE"), Some(consent));
+        assert_eq!(drain_variable(&plan, "POOLDECK_MAY_LOSE").unwrap(), consent);
         assert!(!summary(&plan).contains("stays on"));
 
         let unshared = with_nas(objects, &["s03"]);

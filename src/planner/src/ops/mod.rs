@@ -36,6 +36,7 @@ pub mod set_endpoint;
 pub mod set_scheduling;
 pub mod set_sources;
 pub mod shutdown;
+mod side_effects;
 mod spare_power;
 pub mod start;
 mod surge;

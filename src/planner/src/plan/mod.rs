@@ -35,7 +35,6 @@ pub mod policy;
 pub mod procedures;
 pub mod scheduler;
 pub mod script;
-mod side_effects;
 pub mod site;
 pub mod sizing;
 pub mod step;

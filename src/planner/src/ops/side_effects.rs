@@ -1,7 +1,7 @@
 //! The consequences of a plan that a script accepts only by naming the plan's ID.
 
-use super::WarningKind;
-use crate::ops::{Plan, Request};
+use super::{Plan, Request};
+use crate::plan::WarningKind;
 
 /// How many pods or workloads of each kind are named.
 const NAMED_PODS: usize = 5;
