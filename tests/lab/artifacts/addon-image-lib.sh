@@ -1,6 +1,14 @@
 # shellcheck shell=bash disable=SC2154,SC2034  # the caller sets `here` and `work`, and image-lib.sh reads `tree`
 # What the images of add-ons need besides image-lib.sh.
 
+# conda PACKAGE VERSION: prints the directory of its programs.
+conda() {
+  [ -d "$cache/$1-$2/bin" ] || micromamba create -q -y -p "$cache/$1-$2" -c conda-forge "$1=$2" >&2
+  echo "$cache/$1-$2/bin"
+}
+helm_program() { echo "$(conda kubernetes-helm 4.2.0)/helm"; }
+traefik_program() { echo "$(conda traefik 3.7.1)/traefik"; } # conda-forge has no later patch release
+
 with_kube_router_tools() {
   with_busybox "$1"
   with_netfilter "$1"
