@@ -20,6 +20,15 @@ def is_ready(pod: dict) -> bool:
     return condition(pod, "Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
 
+def is_released(pod: dict) -> bool:
+    """Returns whether a drain has taken the pod from its ReplicaSet, so that its replacement starts first."""
+    return "pooldeck/released" in pod["metadata"].get("annotations", {})
+
+
+def qualified_name(item: dict) -> str:
+    return f"{item['metadata']['namespace']}/{item['metadata']['name']}"
+
+
 def removal(server: str) -> tuple[str, ...]:
     return ("pool", "resize", "web", "--remove", server, "--shrink")
 
@@ -39,6 +48,13 @@ class DrainScenario(RebootScenario, HealthScenario):
     def ready_nodes(self, namespace: str) -> list[str]:
         """Returns the node of each Ready pod."""
         return sorted(pod["spec"]["nodeName"] for pod in self.get("pods", "-n", namespace) if is_ready(pod))
+
+    def released_pods(self) -> list[str]:
+        return [qualified_name(pod) for pod in self.get("pods", "-A") if is_released(pod)]
+
+    def generations(self) -> dict[str, int]:
+        """Returns each Deployment's generation, which changes with its spec and its replica count."""
+        return {qualified_name(item): item["metadata"]["generation"] for item in self.get("deployments", "-A")}
 
     @contextmanager
     def scheduling_onto(self, server: str):

@@ -146,10 +146,13 @@ class Lab:
         return self.ctl("exec", server, "sh", "-c", script, code=code).strip()
 
     def configure(self, settings: dict):
-        """Adds to the `pooldeck_kubernetes` settings of the inventory."""
+        """Adds to the `pooldeck_kubernetes` settings of the inventory. Earlier registry mirrors are kept."""
         hosts = self.inventory / "hosts.yaml"
         inventory = yaml.safe_load(hosts.read_text())
-        inventory["all"]["children"]["rack"]["vars"]["pooldeck_kubernetes"] |= settings
+        current = inventory["all"]["children"]["rack"]["vars"]["pooldeck_kubernetes"]
+        if "registry_mirrors" in settings:
+            settings = settings | {"registry_mirrors": current.get("registry_mirrors", {}) | settings["registry_mirrors"]}
+        current |= settings
         hosts.write_text(yaml.safe_dump(inventory))
 
     def serve_addon(self, name: str) -> dict:

@@ -8,6 +8,10 @@ ADMISSION = "admissionregistration.k8s.io/v1"
 POD_CREATION = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
 # The source of a pod's volume that uses `claim`.
 CLAIMED = {"persistentVolumeClaim": {"claimName": "app"}}
+RECREATE = {"strategy": {"type": "Recreate"}}
+HOSTNAME, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
+PORT = 8080
+WEB_SERVER = f"httpd -f -p {PORT} -h /www"
 
 
 def manifest(api: str, kind: str, name="app", **fields) -> dict:
@@ -52,8 +56,37 @@ def controller(kind: str, spec=None, **pod) -> dict:
     return manifest("apps/v1", kind, spec={"selector": {"matchLabels": LABELS}, "template": template(**pod), **(spec or {})})
 
 
-def deployment(replicas=1, **pod) -> dict:
-    return controller("Deployment", {"replicas": replicas}, **pod)
+def deployment(replicas=1, spec=None, **pod) -> dict:
+    return controller("Deployment", {"replicas": replicas, **(spec or {})}, **pod)
+
+
+def server(script=WEB_SERVER, start_seconds=5, container=None, **fields) -> dict:
+    """Returns a Deployment with one pod that listens on PORT. It takes a while to start, and stops gracefully."""
+    container = {
+        "command": ["sh", "-c", f"trap 'exit 0' TERM; (sleep {start_seconds}; {script}) & wait $!"],
+        "readinessProbe": {"tcpSocket": {"port": PORT}, "periodSeconds": 2, "timeoutSeconds": 5},
+        # Keeps serving until every proxy has noticed that the pod is terminating.
+        "lifecycle": {"preStop": {"sleep": {"seconds": 5}}},
+        **(container or {}),
+    }
+    return deployment(container=container, terminationGracePeriodSeconds=20, **fields)
+
+
+def service(node_port: int | None = None) -> dict:
+    port = {"port": 80, "targetPort": PORT, **({"nodePort": node_port} if node_port else {})}
+    return manifest("v1", "Service", spec={"type": "NodePort" if node_port else "ClusterIP", "selector": LABELS, "ports": [port]})
+
+
+def autoscaler() -> dict:
+    """Returns a HorizontalPodAutoscaler that keeps one pod until that uses 80% of its CPU request."""
+    target = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "app"}
+    return manifest("autoscaling/v2", "HorizontalPodAutoscaler", spec={"scaleTargetRef": target, "minReplicas": 1, "maxReplicas": 3})
+
+
+def pod_affinity(kind: str, topology_key: str) -> dict:
+    """Returns a required `podAffinity` or `podAntiAffinity` of a workload to its own pods."""
+    term = {"topologyKey": topology_key, "labelSelector": {"matchLabels": LABELS}}
+    return {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
 
 
 def job(restart="Never", volume=None, **spec) -> dict:
@@ -78,15 +111,15 @@ def local(server: str, path: str) -> dict:
     return {"local": {"path": path}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}
 
 
-def persistent_volume(name: str, storage_class: str, source: dict) -> dict:
-    spec = {"storageClassName": storage_class, "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], **source}
+def persistent_volume(name: str, storage_class: str, source: dict, mode="ReadWriteOnce") -> dict:
+    spec = {"storageClassName": storage_class, "capacity": {"storage": "1Gi"}, "accessModes": [mode], **source}
     return manifest("v1", "PersistentVolume", name, spec=spec)
 
 
-def claim(volume: str, source: dict) -> list[dict]:
+def claim(volume: str, source: dict, mode="ReadWriteOnce") -> list[dict]:
     """Returns a static PersistentVolume and its claim."""
-    spec = {"storageClassName": volume, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    return [persistent_volume(volume, volume, source), manifest("v1", "PersistentVolumeClaim", spec=spec)]
+    spec = {"storageClassName": volume, "accessModes": [mode], "resources": {"requests": {"storage": "1Gi"}}}
+    return [persistent_volume(volume, volume, source, mode), manifest("v1", "PersistentVolumeClaim", spec=spec)]
 
 
 def custom_resource_definition(group: str, kind: str) -> dict:
@@ -101,9 +134,9 @@ def only_namespace(name: str) -> dict:
     return {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}}}
 
 
-def admission_policy(name: str, expression: str, action="Deny") -> list[dict]:
-    """Returns a policy and its binding, which validate new pods in the namespace `name`."""
-    constraints = {"resourceRules": [POD_CREATION], **only_namespace(name)}
+def admission_policy(name: str, expression: str, action="Deny", operation="CREATE") -> list[dict]:
+    """Returns a policy and its binding, which validate pods in the namespace `name`."""
+    constraints = {"resourceRules": [POD_CREATION | {"operations": [operation]}], **only_namespace(name)}
     spec = {"matchConstraints": constraints, "validations": [{"expression": expression}]}
     return [
         manifest(ADMISSION, "ValidatingAdmissionPolicy", name, spec=spec),

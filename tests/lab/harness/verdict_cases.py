@@ -5,8 +5,13 @@ from dataclasses import dataclass, field
 from .lab import IMAGES
 from .manifests import (
     CLAIMED,
+    HOSTNAME,
     IMAGE,
+    LABELS,
+    RECREATE,
+    ZONE,
     admission_policy,
+    autoscaler,
     bare_pod,
     claim,
     controller,
@@ -18,12 +23,14 @@ from .manifests import (
     local,
     manifest,
     pdb,
+    pod_affinity,
     quota,
     requests,
+    service,
     template,
 )
 
-# These have two cores and one. Only the removed server has the label, the image and the directory.
+# These have two cores and one, and are in the same zone. Only the removed server has the label, the image and the directory.
 REMOVED, KEPT = "s02", "s04"
 NODE_LABEL, LOCAL_IMAGE, LOCAL_DIRECTORY = "disk=ssd", "example.org/built-here:1", "/srv/local"
 
@@ -46,6 +53,10 @@ class Case:
     cause: str = ""
     pods: int = 1
     has_data: bool = False
+
+    @property
+    def is_job(self) -> bool:
+        return any(item["kind"] in ("Job", "CronJob") for item in self.objects)
 
 
 def env(source: str, **options) -> dict:
@@ -77,6 +88,21 @@ def pod_security(labels: str) -> str:
     return f"k label namespace $namespace pod-security.kubernetes.io/{labels}"
 
 
+def on_network_volume(name: str, mode: str) -> list[dict]:
+    """Returns a Deployment with a claim on an NFS volume. No container mounts it, because the lab has no NFS client."""
+    volume = claim(name, {"nfs": {"server": "nas.test", "path": "/data"}}, mode)
+    return [*volume, deployment(volumes=[{"name": "data", **CLAIMED}])]
+
+
+def rolling_update(**limits) -> dict:
+    return {"strategy": {"rollingUpdate": limits}}
+
+
+def spread(topology_key: str, **options) -> list[dict]:
+    selector = {"labelSelector": {"matchLabels": LABELS}}
+    return [{"maxSkew": 1, "topologyKey": topology_key, "whenUnsatisfiable": "DoNotSchedule", **selector, **options}]
+
+
 def remove_key(kind: str) -> str:
     return f"""k patch {kind} settings -p '{{"data": {{"mode": null}}}}'"""
 
@@ -95,6 +121,8 @@ FAIL_ON_EXIT = {"rules": [{"action": "FailJob", "onExitCodes": {"operator": "Not
 ON_DELETE = {"updateStrategy": {"type": "OnDelete"}}
 PARTITIONED = {"updateStrategy": {"rollingUpdate": {"partition": 1}}}
 BY_CONTROLLER = "request.userInfo.username.startsWith('system:serviceaccount:kube-system:')"
+TEMPLATE_HASH = "pod-template-hash=$(k get pods -o 'jsonpath={.items[0].metadata.labels.pod-template-hash}')"
+SAME_LABELS = "object.metadata.labels == oldObject.metadata.labels"
 DATABASE = manifest("example.org/v1", "Database")
 SET_OWNER = """k patch pod app -p "metadata: {ownerReferences: [{apiVersion: example.org/v1, kind: Database, name: app,
     controller: true, uid: $(k get database app -o 'jsonpath={.metadata.uid}')}]}" """
@@ -102,10 +130,10 @@ SET_OWNER = """k patch pod app -p "metadata: {ownerReferences: [{apiVersion: exa
 # fmt: off
 HEALTHY = [
     Case("deployment", [deployment(2)], pods=2),
-    Case("statefulset", [controller("StatefulSet")]),
-    Case("replicaset", [controller("ReplicaSet")]),
+    Case("statefulset", [controller("StatefulSet")], expected="interrupted"),
+    Case("replicaset", [controller("ReplicaSet")], expected="interrupted"),
     Case("replication-controller", [manifest("v1", "ReplicationController", spec={"template": template()})],
-         expected="reschedules|uncertain"),
+         expected="interrupted|uncertain"),
     Case("pdb-with-room", [deployment(2), pdb(maxUnavailable=1)], pods=2),
     Case("preferred-node", [deployment(affinity=PREFER_SSD)]),
     Case("host-port", [deployment(container={"ports": [{"containerPort": 80, "hostPort": 8088}]})]),
@@ -128,7 +156,6 @@ HEALTHY = [
     Case("policy-warns", [deployment()], admission_policy("policy-warns", "false", "Warn")),
     Case("policy-denies-users", [deployment()], admission_policy("policy-denies-users", BY_CONTROLLER)),
     Case("webhook-ignored", [deployment()], [dead_webhook("webhook-ignored", "Ignore")]),
-    Case("quota-full", [deployment(container=requests("10m"))], [quota({"pods": "1", "requests.cpu": "10m"})]),
     Case("quota-with-defaults", [deployment()], [quota({"limits.memory": "1Gi"}), limit_range(default={"memory": "64Mi"})],
          "uncertain"),
 
@@ -138,15 +165,49 @@ HEALTHY = [
     Case("cronjob", [cron_job()]),
 
     # These controllers recreate a pod from the revision that it runs.
-    Case("on-delete", [controller("StatefulSet", ON_DELETE)]),
-    Case("paused", [deployment()], ["k rollout pause deployment/app", break_image("deployment")]),
-    Case("partitioned", [controller("StatefulSet", PARTITIONED)], [break_image("statefulset")], "reschedules|uncertain"),
+    Case("on-delete", [controller("StatefulSet", ON_DELETE)], expected="interrupted"),
+    Case("paused", [deployment()], ["k rollout pause deployment/app", break_image("deployment")], "reschedules|interrupted"),
+    Case("partitioned", [controller("StatefulSet", PARTITIONED)], [break_image("statefulset")], "interrupted|uncertain"),
     Case("stuck-rollout", [deployment()], [break_image("deployment")], "uncertain"),
+]
+
+# Each has one pod. Its replacement starts first, unless it is expected to be interrupted.
+SINGLE = [
+    Case("single", [deployment(), service()]),
+    Case("autoscaled", [deployment(container=requests("10m")), autoscaler()]),
+    Case("min-ready-seconds", [deployment(spec={"minReadySeconds": 10})]),
+    Case("pdb-needs-one", [deployment(), pdb(minAvailable=1)]),
+    Case("pdb-needs-half", [deployment(), pdb(minAvailable="50%")]),
+
+    # Does its owner allow an extra pod?
+    Case("surge-of-one", [deployment(spec=rolling_update(maxSurge=1, maxUnavailable=0))]),
+    Case("no-surge", [deployment(spec=rolling_update(maxSurge=0, maxUnavailable=1))], expected="interrupted", cause="maxSurge"),
+    Case("recreate", [deployment(spec=RECREATE)], expected="interrupted", cause="Recreate"),
+    Case("quota-with-room", [deployment(container=requests("10m"))], [quota({"pods": "2", "requests.cpu": "20m"})]),
+    Case("quota-full", [deployment(container=requests("10m"))], [quota({"pods": "1", "requests.cpu": "10m"})], "interrupted"),
+
+    # Can the new pod run beside the old one?
+    Case("read-write-many", on_network_volume("read-write-many", "ReadWriteMany")),
+    Case("read-only-many", on_network_volume("read-only-many", "ReadOnlyMany")),
+    Case("read-write-once", on_network_volume("read-write-once", "ReadWriteOnce"), expected="interrupted"),
+    Case("one-per-node", [deployment(affinity=pod_affinity("podAntiAffinity", HOSTNAME))]),
+    Case("one-per-zone", [deployment(affinity=pod_affinity("podAntiAffinity", ZONE))], expected="interrupted"),
+    Case("all-on-one-node", [deployment(affinity=pod_affinity("podAffinity", HOSTNAME))], expected="interrupted"),
+    Case("spread-over-nodes", [deployment(topologySpreadConstraints=spread(HOSTNAME))]),
+    Case("spread-over-zones", [deployment(topologySpreadConstraints=spread(ZONE, minDomains=2))], expected="interrupted"),
+
+    # Can the old pod do without the label of its ReplicaSet?
+    Case("service-selects-hash", [deployment(), service()], [f"k set selector service app {TEMPLATE_HASH}"], "interrupted"),
+    Case("pdb-selects-hash", [deployment()], [f"k create pdb app --max-unavailable=1 --selector={TEMPLATE_HASH}"], "interrupted"),
+    Case("policy-keeps-labels", [deployment()], admission_policy("policy-keeps-labels", SAME_LABELS, operation="UPDATE"),
+         "interrupted"),
 ]
 
 HARMED = [
     # Can it be evicted?
-    Case("pdb-without-room", [deployment(), pdb(minAvailable=1)], [], "blocked", NOT_EVICTED),
+    Case("pdb-without-room", [deployment(2), pdb(minAvailable=2)], [], "blocked", NOT_EVICTED, pods=2),
+    Case("pdb-allows-none", [deployment(), pdb(maxUnavailable=0)], [], "blocked", NOT_EVICTED),
+    Case("pdb-needs-all", [deployment(), pdb(minAvailable="100%")], [], "blocked", NOT_EVICTED),
 
     # Is it recreated?
     Case("bare-pod", [bare_pod()], [], "deleted", NO_POD),
@@ -209,4 +270,4 @@ HARMED = [
 ]
 # fmt: on
 
-CASES = HEALTHY + HARMED
+CASES = HEALTHY + SINGLE + HARMED

@@ -46,7 +46,7 @@ class Drains(DrainScenario):
     def test_3_gate_that_closes_during_the_drain_keeps_the_server(self):
         self.define("longhorn.io", "Volume")
         self.set_robustness("healthy")
-        self.deploy("storage", SMALL, deployment(), pdb(minAvailable=1))
+        self.deploy("storage", SMALL, deployment(), pdb(maxUnavailable=0))
         self.lab.pooldeck("pool", "set", "web", "--gate", GATE, "--gate-timeout", "30s", "--yes")
         self.await_prediction(removal(SMALL), "storage", "blocked")
         kubelet = self.lab.sh(SMALL, "pgrep -x kubelet")

@@ -328,7 +328,7 @@ def pdb_workload(node: str) -> dict:
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
         "metadata": {"name": "kept"},
-        "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "kept"}}},
+        "spec": {"maxUnavailable": 0, "selector": {"matchLabels": {"app": "kept"}}},
     }
     return {"apiVersion": "v1", "kind": "List", "items": [deployment("kept", node), budget]}
 

@@ -46,13 +46,14 @@ class Results(HealthScenario):
     def test_3_workload_that_cannot_start_elsewhere_degrades_the_run(self):
         self.add_image(FIRST)
         self.k("cordon", SECOND)
-        # With a second replica, the drain would stop before the reboot.
+        # With a second replica, or a new pod that starts first, the drain would stop before the reboot.
         self.k("create", "deployment", "shop", f"--image={GONE}", "--", "httpd", "-f")
+        self.k("patch", "deployment", "shop", "-p", '{"spec":{"strategy":{"type":"Recreate","rollingUpdate":null}}}')
         self.k("patch", "deployment", "shop", "-p", '{"spec":{"template":{"spec":{"terminationGracePeriodSeconds":1}}}}')
         self.k("rollout", "status", "deployment/shop", "--timeout=120s")
         self.k("uncordon", SECOND)
         request = ("pool", "reboot", "web", "--server", FIRST)
-        eventually("the preview expects it to move", lambda: "✓ default/shop" in self.lab.pooldeck(*request, "--plan-only"), 60, 3)
+        eventually("the preview expects it to move", lambda: "▲ default/shop" in self.lab.pooldeck(*request, "--plan-only"), 60, 3)
         output = self.go(*request, code=1)
         self.assertIn("default/Deployment/shop has 0 of 1 pods available", output)
         self.assertIn("cannot pull its image", output)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The preview of a removal agrees with the real drain for over 60 kinds of workload, nearly half of them healthy."""
+"""The preview of a removal agrees with the real drain for over 80 kinds of workload, also on whether they stay available."""
 
 import json
 import re
@@ -10,12 +10,13 @@ from contextlib import suppress
 from harness import verdict_cases as cases
 from harness.drains import DrainScenario, condition, is_ready, removal
 from harness.lab import KUBECTL, CheckFailed, eventually
-from harness.manifests import IMAGE, deployment, in_namespace, manifest, with_namespace
+from harness.manifests import IMAGE, ZONE, deployment, in_namespace, manifest, with_namespace
+from harness.pod_history import recording_pods
 from harness.verdict_cases import CASES, KEPT, REMOVED, Case
 
 # Every other result has the verdict `fails`.
 VERDICTS = {"reschedules": "ok", "likely": "likely", "uncertain": "unknown"}
-VERDICTS |= dict.fromkeys(("blocked", "waits", "loses-data"), "warning")
+VERDICTS |= dict.fromkeys(("blocked", "waits", "loses-data", "interrupted"), "warning")
 UNCERTAIN_FAILURES = [case for case in cases.HARMED if "uncertain" in case.expected]
 TIMED_WORKLOADS = 100
 
@@ -33,13 +34,20 @@ def mismatch(case: Case, row: dict | None) -> str:
     return ""
 
 
-def problem(case: Case, row: dict | None, outcome: str) -> str:
+def problem(case: Case, row: dict | None, outcome: str, was_down: bool) -> str:
     """Returns the worst disagreement between the expectation, the preview and the cluster, or an empty string."""
     verdict = row and row["verdict"]
     if verdict in ("ok", "likely") and outcome != cases.RUNS:
         return "FALSE ✓"
     if verdict == "fails" and outcome == cases.RUNS:
         return "FALSE ✕"
+
+    # A Job serves no requests, and starts its work again.
+    if verdict in ("ok", "likely") and was_down and not case.is_job:
+        return "FALSE ✓: it had no Ready pod"
+    if row and row["result"] == "interrupted" and not was_down:
+        return "FALSE ▲: it kept a Ready pod"
+
     if outcome != case.outcome:
         return f"expected the outcome `{case.outcome}`"
     return mismatch(case, row)
@@ -54,6 +62,7 @@ class Verdicts(DrainScenario):
         cls.lab.env["POOLDECK_LOG"] = "debug"
         # In a file, so that the later tests can be repeated on a lab that was kept.
         cls.before_drain = cls.lab.work / "before-drain.json"
+        cls.outages = cls.lab.work / "outages.json"
 
     def by_namespace(self, kind: str) -> dict[str, list[dict]]:
         found = defaultdict(list)
@@ -82,9 +91,9 @@ class Verdicts(DrainScenario):
         self.lab.sh(self.admin, "\n".join(script))
 
     def refused_evictions(self) -> list[str]:
-        """Returns the namespaces in which a PDB refuses the dry run of an eviction."""
+        """Returns the namespaces in which a PDB is expected to block the drain, and refuses the dry run of an eviction."""
         pods, refused = self.by_namespace("pods"), []
-        for name in self.by_namespace("pdb").keys() & {case.name for case in CASES}:
+        for name in (case.name for case in CASES if case.outcome == cases.NOT_EVICTED):
             pod = pods[name][0]["metadata"]["name"]
             path = f"/api/v1/namespaces/{name}/pods/{pod}/eviction?dryRun=All"
             try:
@@ -118,6 +127,7 @@ class Verdicts(DrainScenario):
 
     def test_2_workloads_keep_running_after_their_changes(self):
         self.k("label", "node", REMOVED, cases.NODE_LABEL)
+        self.k("label", "node", REMOVED, KEPT, f"{ZONE}=a")
         self.lab.sh(REMOVED, f"mkdir -p {cases.LOCAL_DIRECTORY} && ctr -n k8s.io images tag --force {IMAGE} {cases.LOCAL_IMAGE}")
 
         with self.scheduling_onto(REMOVED):
@@ -152,36 +162,44 @@ class Verdicts(DrainScenario):
                 print(f"{case.name}: {difference}: {rows.get(case.name)}")
 
     def test_4_removal_stops_for_uncertain_workloads_and_continues(self):
-        self.start(*removal(REMOVED))
-        # The `workloads` scenario tests blocked drains.
-        for name in json.loads(self.before_drain.read_text())["refused"]:
-            self.k("delete", "pdb", "app", "-n", name, "--ignore-not-found")
+        generations = self.generations()
+        with recording_pods(self.lab, self.admin) as history:
+            self.start(*removal(REMOVED))
+            # The `workloads` scenario tests blocked drains.
+            for name in json.loads(self.before_drain.read_text())["refused"]:
+                self.k("delete", "pdb", "app", "-n", name, "--ignore-not-found")
 
-        # The workloads fail at different times, so each of them may stop the drain.
-        for _ in UNCERTAIN_FAILURES:
-            self.await_stop(REMOVED)
-            self.count("stops")
-            if self.force(REMOVED)["outcome"]:
-                break
+            # The workloads fail at different times, so each of them may stop the drain.
+            for _ in UNCERTAIN_FAILURES:
+                self.await_stop(REMOVED)
+                self.count("stops")
+                if self.force(REMOVED)["outcome"]:
+                    break
+        self.outages.write_text(json.dumps(sorted(history.outages)))
+
         print(self.lab.pooldeck("run", "show", self.last_run()["id"], code=None))
         self.assertNotIn(REMOVED, self.lab.nodes(self.admin))
+        self.assertEqual(self.released_pods(), [])
+        self.assertEqual(self.generations(), generations)
 
     def test_5_every_verdict_was_true(self):
         before = json.loads(self.before_drain.read_text())
         expected = {case.name: case.outcome for case in CASES}
         with suppress(CheckFailed):
             eventually("the replacements start", lambda: self.outcomes(before["refused"]) == expected, 60, 4)
-        outcomes = self.outcomes(before["refused"])
+        outcomes, outages = self.outcomes(before["refused"]), json.loads(self.outages.read_text())
 
         problems = {}
-        print(f"\n{'WORKLOAD':27}{'VERDICT':9}{'RESULT':15}{'ACTUAL':23}PROBLEM")
+        print(f"\n{'WORKLOAD':27}{'VERDICT':9}{'RESULT':15}{'ACTUAL':23}{'DOWN':6}PROBLEM")
         for case in CASES:
             row, outcome = before["rows"].get(case.name, {}), outcomes[case.name]
-            if found := problem(case, row, outcome):
+            was_down = case.name in outages
+            if found := problem(case, row, outcome, was_down):
                 problems[case.name] = found
-            print(f"{case.name:27}{row.get('verdict', '-'):9}{row.get('result', '-'):15}{outcome:23}{found}")
+            print(f"{case.name:27}{row.get('verdict', '-'):9}{row.get('result', '-'):15}{outcome:23}{'yes' if was_down else 'no':6}{found}")
             self.count("workloads")
             self.count("healthy", outcome == cases.RUNS)
+            self.count("always_available", not was_down)
             self.count("uncertain", row.get("verdict") == "unknown")
         self.assertFalse(problems)
 

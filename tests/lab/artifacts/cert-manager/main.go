@@ -29,6 +29,7 @@ import (
 	"github.com/cert-manager/cert-manager/pkg/controller/cainjector"
 	"github.com/cert-manager/cert-manager/pkg/healthz"
 	"github.com/cert-manager/cert-manager/pkg/logs"
+	"github.com/cert-manager/cert-manager/pkg/util"
 	"github.com/cert-manager/cert-manager/pkg/webhook/options"
 
 	// These register themselves.
@@ -95,7 +96,10 @@ func newManager(lease string) (manager.Manager, error) {
 	if err := types.AddToScheme(scheme); err != nil {
 		return nil, err
 	}
-	return ctrl.NewManager(ctrl.GetConfigOrDie(), ctrl.Options{
+
+	// The user agent also names the field manager of server-side apply.
+	config := util.RestConfigWithUserAgent(ctrl.GetConfigOrDie(), filepath.Base(os.Args[0]))
+	return ctrl.NewManager(config, ctrl.Options{
 		Scheme:                        scheme,
 		Metrics:                       metrics.Options{BindAddress: metricsAddress},
 		LeaderElection:                true,
