@@ -46,7 +46,7 @@ class Availability(ServicesScenario):
 
     def test_3_rolling_reboot(self):
         boot_ids = self.boot_ids()
-        self.assert_available("reboot", "pool", "reboot", "web", "--server", *WORKERS)
+        self.assert_available("reboot", "pool", "reboot", "web", *(f"--server={name}" for name in WORKERS))
         self.assertEqual(self.rebooted(boot_ids), set(WORKERS))
 
     def test_4_shrink(self):

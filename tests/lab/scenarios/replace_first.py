@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from harness import admission
 from harness.clients import Target, sending
-from harness.drains import DrainScenario, is_ready
+from harness.drains import DrainScenario, is_ready, removal
 from harness.lab import IMAGES, eventually
 from harness.manifests import (
     HOSTNAME,
@@ -29,6 +29,8 @@ from harness.pod_history import recording_pods
 
 DRAINED, OTHER = "s03", "s04"
 MAINTAIN = ("server", "maintain", DRAINED, "--until", "1h", "--reason", "firmware")
+# Unlike maintenance of half the workers, this needs the pool's name only if a workload is harmed.
+REBOOT = ("pool", "reboot", "web", "--server", DRAINED)
 NODE_PORT = 30080
 # Only the drained server has this image.
 LOCAL_IMAGE = f"{IMAGES}/built-here:1"
@@ -93,20 +95,6 @@ class ReplaceFirst(DrainScenario):
         self.apply(configuration)
         eventually("the webhook admits pods", lambda: self.k("run", "try", "-n", "shop", f"--image={IMAGE}", "--dry-run=server"), 60, 2)
 
-    def assert_old_pod_serves_until_forced(self, namespace: str, workload: dict):
-        self.deploy(namespace, DRAINED, workload, service(NODE_PORT))
-        self.await_prediction(MAINTAIN, namespace, "reschedules")
-        (old,) = self.pod_names(namespace)
-
-        with self.without_failed_requests():
-            self.start(*MAINTAIN)
-            self.assertRegex(self.await_stop(DRAINED), rf"{namespace}/(Deployment/)?app")
-            self.assert_is_restored(namespace, old)
-
-        self.assertIsNotNone(self.force(DRAINED)["outcome"])
-        self.assertNotIn(old, self.pod_names(namespace))
-        self.clean_up(namespace)
-
     def test_01_create(self):
         self.create("--control-plane-server", "s01", "--server", DRAINED, OTHER)
 
@@ -124,14 +112,14 @@ class ReplaceFirst(DrainScenario):
     def test_03_pool_setting_switches_it_off(self):
         self.deploy("plain", DRAINED, server(), service())
         self.lab.pooldeck("pool", "set", "web", "--replace-first", "false", "--yes")
-        self.assertEqual(self.await_prediction(MAINTAIN, "plain", "interrupted")["verdict"], "warning")
-        preview = self.preview(*MAINTAIN)
+        self.assertEqual(self.await_prediction(REBOOT, "plain", "interrupted")["verdict"], "warning")
+        preview = self.preview(*REBOOT)
         self.assertIn("Down until its new pod is Ready", preview)
-        self.assertIn("Service plain/app", preview)
+        self.assertIn("Service app loses its last endpoint", preview)
 
         # An interruption needs no typed consent.
         with recording_pods(self.lab, self.admin) as history:
-            self.lab.pooldeck(*MAINTAIN, "--yes", "--wait")
+            self.lab.pooldeck(*REBOOT, "--yes", "--wait")
         self.assertNotIn("plain", history.released)
         self.assertIn("plain", history.outages)
 
@@ -178,7 +166,7 @@ class ReplaceFirst(DrainScenario):
         self.add_webhook(certificate, "policy", "shop")
         self.assertEqual(self.await_prediction(MAINTAIN, "policy", "rejected")["verdict"], "fails")
         self.assertIn("pods.example.org", self.preview(*MAINTAIN))
-        self.assert_needs_confirmation(*MAINTAIN)
+        self.assert_needs_confirmation(*REBOOT)
 
         self.add_webhook(certificate, "shop")
         self.await_prediction(MAINTAIN, "policy", "interrupted")
@@ -191,14 +179,20 @@ class ReplaceFirst(DrainScenario):
         self.k("delete", "validatingwebhookconfiguration", "policy")
         self.clean_up("policy", "shop")
 
-    def test_07_new_pod_cannot_pull_its_image(self):
+    def test_07_maintenance_fails_if_the_new_pod_has_no_image(self):
         self.lab.sh(DRAINED, f"ctr -n k8s.io images tag --force {IMAGE} {LOCAL_IMAGE}")
-        self.assert_old_pod_serves_until_forced("no-image", server(container={"image": LOCAL_IMAGE}))
+        self.deploy("no-image", DRAINED, server(container={"image": LOCAL_IMAGE}), service(NODE_PORT))
+        self.await_prediction(MAINTAIN, "no-image", "reschedules")
+        (old,) = self.pod_names("no-image")
 
-    def test_08_new_pod_crashes(self):
-        self.assert_old_pod_serves_until_forced("crashing", server(f"[ $NODE = {DRAINED} ] && {WEB_SERVER}", 0, NODE_NAME))
+        with self.without_failed_requests():
+            output = self.go(*MAINTAIN, code=1)
+            self.assert_is_restored("no-image", old)
+        self.assertIn("no-image/Deployment/app", output)
+        self.assertIn("cannot pull its image", output)
+        self.clean_up("no-image")
 
-    def test_09_cancelled_run_returns_the_pod(self):
+    def test_08_cancelled_run_returns_the_pod(self):
         # The new pod stays in its start for longer than the test takes.
         self.deploy("cancelled", DRAINED, server(f"[ $NODE = {DRAINED} ] || sleep 3600; {WEB_SERVER}", 0, NODE_NAME), service(NODE_PORT))
         self.await_prediction(MAINTAIN, "cancelled", "reschedules")
@@ -211,7 +205,7 @@ class ReplaceFirst(DrainScenario):
             self.assert_is_restored("cancelled", old)
         self.clean_up("cancelled")
 
-    def test_10_next_captain_finishes_the_replacement(self):
+    def test_09_next_captain_finishes_the_replacement(self):
         self.deploy("orphaned", DRAINED, server(start_seconds=15), service(NODE_PORT))
         self.await_prediction(MAINTAIN, "orphaned", "reschedules")
         (old,) = self.pod_names("orphaned")
@@ -226,8 +220,8 @@ class ReplaceFirst(DrainScenario):
         self.assertEqual([pod["spec"]["nodeName"] for pod in self.get("pods", "-n", "orphaned")], [OTHER])
         self.clean_up("orphaned")
 
-    def test_11_reboot_names_who_waits_for_the_server(self):
-        request = ("pool", "reboot", "web", "--server", DRAINED, OTHER)
+    def test_10_reboot_names_who_waits_for_the_server(self):
+        request = (*REBOOT, "--server", OTHER)
         one_per_node = controller("StatefulSet", {"replicas": 2}, affinity=pod_affinity("podAntiAffinity", HOSTNAME))
         self.apply(*with_namespace("pair", one_per_node))
         self.deploy("agent", DRAINED, controller("DaemonSet", nodeSelector={HOSTNAME: DRAINED}), service())
@@ -241,6 +235,21 @@ class ReplaceFirst(DrainScenario):
             self.lab.pooldeck(*request, "--yes", "--wait")
         self.assertNotIn("pair", history.outages)
         self.assertEqual(self.ready_nodes("pair"), [DRAINED, OTHER])
+        self.clean_up("pair", "agent")
+
+    def test_11_removal_keeps_the_old_pod_of_a_crashing_one_until_it_is_forced(self):
+        self.deploy("crashing", DRAINED, server(f"[ $NODE = {DRAINED} ] && {WEB_SERVER}", 0, NODE_NAME), service(NODE_PORT))
+        self.await_prediction(removal(DRAINED), "crashing", "reschedules")
+        (old,) = self.pod_names("crashing")
+
+        with self.without_failed_requests():
+            self.start(*removal(DRAINED))
+            self.assertIn("crashing/", self.await_stop(DRAINED))
+            self.assert_is_restored("crashing", old)
+
+        self.assertIsNotNone(self.force(DRAINED)["outcome"])
+        self.assertNotIn(old, self.pod_names("crashing"))
+        self.assertNotIn(DRAINED, self.lab.nodes(self.admin))
 
 
 if __name__ == "__main__":
