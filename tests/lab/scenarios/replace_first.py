@@ -243,11 +243,15 @@ class ReplaceFirst(DrainScenario):
         (old,) = self.pod_names("crashing")
 
         with self.without_failed_requests():
-            self.start(*removal(DRAINED))
-            self.assertIn("crashing/", self.await_stop(DRAINED))
+            # By default, the run would keep the server and end.
+            self.start(*removal(DRAINED), "--if-blocked", "wait")
+            number = self.last_run()["id"]
+            show = lambda: " ".join(self.lab.pooldeck("run", "show", number, code=None).split())
+            eventually("the drain stops", lambda: "new pod of crashing/Deployment/app did not become Ready" in show(), 400, 4)
             self.assert_is_restored("crashing", old)
 
-        self.assertIsNotNone(self.force(DRAINED)["outcome"])
+        self.lab.pooldeck("run", "resolve", number, DRAINED, "force", "--confirm", DRAINED)
+        self.await_outcome()
         self.assertNotIn(old, self.pod_names("crashing"))
         self.assertNotIn(DRAINED, self.lab.nodes(self.admin))
 
