@@ -133,7 +133,7 @@ HEALTHY = [
     Case("statefulset", [controller("StatefulSet")], expected="interrupted"),
     Case("replicaset", [controller("ReplicaSet")], expected="interrupted"),
     Case("replication-controller", [manifest("v1", "ReplicationController", spec={"template": template()})],
-         expected="interrupted|uncertain"),
+         expected="interrupted"),
     Case("pdb-with-room", [deployment(2), pdb(maxUnavailable=1)], pods=2),
     Case("preferred-node", [deployment(affinity=PREFER_SSD)]),
     Case("host-port", [deployment(container={"ports": [{"containerPort": 80, "hostPort": 8088}]})]),
@@ -166,8 +166,8 @@ HEALTHY = [
 
     # These controllers recreate a pod from the revision that it runs.
     Case("on-delete", [controller("StatefulSet", ON_DELETE)], expected="interrupted"),
-    Case("paused", [deployment()], ["k rollout pause deployment/app", break_image("deployment")], "reschedules|interrupted"),
-    Case("partitioned", [controller("StatefulSet", PARTITIONED)], [break_image("statefulset")], "interrupted|uncertain"),
+    Case("paused", [deployment()], ["k rollout pause deployment/app", break_image("deployment")], "interrupted", cause="rollout"),
+    Case("partitioned", [controller("StatefulSet", PARTITIONED)], [break_image("statefulset")], "interrupted"),
     Case("stuck-rollout", [deployment()], [break_image("deployment")], "uncertain"),
 ]
 
