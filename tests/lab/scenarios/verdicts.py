@@ -16,7 +16,7 @@ from harness.verdict_cases import CASES, KEPT, REMOVED, Case
 
 # Every other result has the verdict `fails`.
 VERDICTS = {"reschedules": "ok", "likely": "likely", "uncertain": "unknown"}
-VERDICTS |= dict.fromkeys(("blocked", "disrupted", "waits", "loses-data", "interrupted"), "warning")
+VERDICTS |= dict.fromkeys(("blocked", "discouraged", "waits", "loses-data", "interrupted"), "warning")
 UNCERTAIN_FAILURES = [case for case in cases.HARMED if "uncertain" in case.expected]
 TIMED_WORKLOADS = 100
 

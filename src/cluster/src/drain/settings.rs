@@ -12,6 +12,7 @@ use pooldeck_model::cluster::{
 
 use crate::variables::Variables;
 
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Settings<'a> {
     pub node: &'a str,
     /// The nodes that are drained together, including this one.

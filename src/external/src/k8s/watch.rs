@@ -260,10 +260,6 @@ impl<'a> Purpose<'a> {
 }
 
 /// Like [`stream_snapshots`], for any purpose.
-#[expect(
-    clippy::too_many_lines,
-    reason = "one branch for each source of events"
-)]
 pub(super) async fn follow(
     client: Client,
     purpose: Purpose<'_>,

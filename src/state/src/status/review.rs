@@ -266,7 +266,7 @@ fn pod_risks(pods: &PodImpact) -> Vec<Finding> {
     let mut risks = refused_evictions(pods);
     risks.extend(pods_not_replaced(pods));
     risks.extend(unschedulable_pods(pods));
-    risks.extend(disrupted_workloads(pods));
+    risks.extend(discouraged_evictions(pods));
     risks.extend(interrupted_workloads(pods));
 
     let mut warnings = pods.blocked(NAMED_PODS);
@@ -311,9 +311,9 @@ fn unschedulable_pods(pods: &PodImpact) -> Option<Finding> {
 }
 
 /// Reports the workloads that ask not to be evicted, or whose other pods an eviction interrupts.
-fn disrupted_workloads(pods: &PodImpact) -> Option<Finding> {
+fn discouraged_evictions(pods: &PodImpact) -> Option<Finding> {
     let details = reasons(pods.workloads(), |result| {
-        result == WorkloadResult::Disrupted
+        result == WorkloadResult::Discouraged
     });
     if details.is_empty() {
         return None;

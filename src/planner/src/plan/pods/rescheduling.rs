@@ -232,7 +232,7 @@ fn evicted_workloads<'a>(
         let all_pods = replicas.get(evicted.workload).copied().unwrap_or(0);
         if evicted.is_gang && all_pods > 1 {
             let reason = format!("all {all_pods} pods of its gang lose their work");
-            let concern = Concern::new(WorkloadResult::Disrupted, evicted.count(), reason);
+            let concern = Concern::new(WorkloadResult::Discouraged, evicted.count(), reason);
             other_concerns.push(concern);
         }
 

@@ -24,7 +24,7 @@ pub enum WorkloadResult {
     /// A PodDisruptionBudget or a webhook forbids the eviction.
     Blocked,
     /// An annotation asks that the pods are not evicted, or the eviction interrupts the rest of their gang.
-    Disrupted,
+    Discouraged,
     /// Something could not be checked or predicted.
     Uncertain,
     /// The pods find no other node, and are down until their server returns.
@@ -78,7 +78,7 @@ impl WorkloadResult {
             | Self::Unschedulable
             | Self::LeavesData => WorkloadVerdict::Fails,
             Self::Blocked
-            | Self::Disrupted
+            | Self::Discouraged
             | Self::Waits
             | Self::LosesData
             | Self::Interrupted
@@ -106,7 +106,7 @@ impl WorkloadResult {
         matches!(
             self,
             Self::LeavesData
-                | Self::Disrupted
+                | Self::Discouraged
                 | Self::LosesData
                 | Self::Interrupted
                 | Self::Reschedules
@@ -142,7 +142,7 @@ impl Concern {
             WorkloadResult::Likely => "likely",
             WorkloadResult::LeavesData
             | WorkloadResult::Blocked
-            | WorkloadResult::Disrupted
+            | WorkloadResult::Discouraged
             | WorkloadResult::LosesData
             | WorkloadResult::Interrupted
             | WorkloadResult::Reschedules => return reason.clone(),

@@ -151,7 +151,7 @@ impl WorkloadImpact {
         }
         if let Some(annotation) = &self.eviction_veto {
             let reason = format!("is annotated {annotation}");
-            concerns.push(Concern::new(WorkloadResult::Disrupted, self.pods, reason));
+            concerns.push(Concern::new(WorkloadResult::Discouraged, self.pods, reason));
         }
         concerns.extend(self.scheduling_concerns());
         concerns.extend_from_slice(&self.other_concerns);
@@ -269,7 +269,7 @@ impl WorkloadImpact {
 
         let harmless = [
             WorkloadResult::LosesData,
-            WorkloadResult::Disrupted,
+            WorkloadResult::Discouraged,
             WorkloadResult::Interrupted,
         ];
         let in_doubt = self.pods_where(|result| !harmless.contains(&result));
