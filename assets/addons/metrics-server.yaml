@@ -85,6 +85,9 @@ template: |
               httpGet: {path: /livez, port: https, scheme: HTTPS}
               initialDelaySeconds: 30
               timeoutSeconds: 5
+            # It stops listening on SIGTERM, so it first waits until the API server no longer sends to it.
+            lifecycle:
+              preStop: {sleep: {seconds: 5}}
             resources:
               requests: {cpu: 50m, memory: 100Mi}
             securityContext:
@@ -93,7 +96,6 @@ template: |
               capabilities: {drop: [ALL]}
             terminationMessagePolicy: FallbackToLogsOnError
             volumeMounts: [{name: tmp, mountPath: /tmp}]
-        # In memory, so that a drain does not report a loss of local data.
         volumes: [{name: tmp, emptyDir: {medium: Memory, sizeLimit: 8Mi}}]
   ---
   apiVersion: apiregistration.k8s.io/v1

@@ -6,19 +6,19 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{Plan, Reboot, Request},
-    plan::{
-        Confirmation,
-        pods::{DrainPurpose, NodePreview},
-    },
+    plan::pods::{DrainPurpose, NodePreview},
 };
 use serde_json::{Value, json};
 
 use super::{
     fixtures::{maintain, name, pool, remove},
     preview,
-    verdicts::findings,
+    verdicts::{confirmation, findings},
     workloads::{HOST, pod, results, web},
 };
+
+/// The reason for typed confirmation if no pod is at risk.
+const ROUTINE: &str = "web is protected";
 
 const STARTS_FIRST: &str = "a/shop: Reschedules; its new pod starts first";
 
@@ -165,7 +165,7 @@ fn outage_names_its_reason_and_needs_no_typed_consent() {
         let expected = format!("a/shop: Down until its new pod is Ready: {reason}");
         assert_eq!(results(&plan), [expected]);
         assert!(risks(&plan).contains(&"a/shop is down until its new pod is Ready".to_owned()));
-        assert_eq!(plan.summary.confirm, Confirmation::Yes);
+        assert_eq!(confirmation(&plan), ROUTINE);
     }
 
     let shared = with(deployment(&["s03"], &claim), volume("ReadWriteMany"));
@@ -238,7 +238,7 @@ fn webhook_that_rejects_its_own_replacement_fails() {
         "{:?}",
         results(&plan)
     );
-    assert_ne!(plan.summary.confirm, Confirmation::Yes);
+    assert_ne!(confirmation(&plan), ROUTINE);
 
     let exempt = json!({"matchExpressions": [{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["a"]}]});
     for (resource, selector, requests) in [
@@ -249,7 +249,7 @@ fn webhook_that_rejects_its_own_replacement_fails() {
         let effect = format!("meanwhile, the webhook policy.example.org rejects {requests}");
         assert!(results(&plan)[0].ends_with(&effect), "{:?}", results(&plan));
         assert!(plan.summary.pods.workloads()[0].serves_webhook);
-        assert_eq!(plan.summary.confirm, Confirmation::Yes);
+        assert_eq!(confirmation(&plan), ROUTINE);
     }
 }
 
@@ -278,7 +278,7 @@ fn wait_that_ends_with_the_reboot_is_a_warning() {
         ["a/shop: Fewer replicas until its server returns: pod anti-affinity leaves no node"]
     );
     assert!(risks(&plan).contains(&"2 pods are Pending until their server returns".to_owned()));
-    assert_eq!(plan.summary.confirm, Confirmation::Yes);
+    assert_eq!(confirmation(&plan), ROUTINE);
 }
 
 #[test]
@@ -289,12 +289,10 @@ fn maintenance_needs_consent_for_a_workload_that_stays_down() {
         "1",
         &json!({"nodeSelector": {"disk": "ssd"}}),
     )];
-    assert_eq!(rebooting_s03(&tied).summary.confirm, Confirmation::Yes);
+    assert_eq!(confirmation(&rebooting_s03(&tied)), ROUTINE);
 
     let plan = web(&tied).plan(&maintain("s03")).unwrap();
-    assert!(
-        matches!(&plan.summary.confirm, Confirmation::TypeName { reason, .. } if reason == "a/shop will be down until s03 returns")
-    );
+    assert_eq!(confirmation(&plan), "a/shop will be down until s03 returns");
 }
 
 #[test]

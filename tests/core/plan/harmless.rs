@@ -19,7 +19,7 @@ use super::{
     fixtures::{TestFleet, maintain, name, now, remove, resize},
     preview,
     verdicts::{confirmation, database, owned_by, row, summary},
-    workloads::{self, HOST, pod},
+    workloads::{self, HOST, other_replica, pod},
 };
 
 /// The reason for typed confirmation if no pod is at risk.
@@ -157,7 +157,13 @@ fn annotated_pod_is_a_warning_and_its_worker_ranks_last() {
         let mut annotated = replica("app");
         annotated["metadata"]["annotations"] = json!({key: value});
         let other = |app| pod(app, "s02", "1", &json!({}));
-        let fixture = web(&[annotated, other("x"), other("y")]);
+        let fixture = web(&[
+            annotated,
+            other("x"),
+            other_replica("x"),
+            other("y"),
+            other_replica("y"),
+        ]);
 
         assert_eq!(
             row(&fixture, &maintain("s03")),

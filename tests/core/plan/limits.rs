@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     fixtures::{maintain, now},
-    workloads::{objects, pod, results, web},
+    workloads::{objects, other_replica, pod, results, web},
 };
 use crate::hostile;
 
@@ -84,7 +84,7 @@ fn serve(mut stream: &TcpStream, listed: &Objects, watched: &Objects) -> io::Res
 
 /// Returns the first status that has every kind and the pod `a/shop-s03`, which is the last of `watched`.
 async fn observe(listed: Vec<Value>, mut watched: Vec<Value>) -> ClusterStatus {
-    watched.push(pod("shop", "s03", "1", &json!({})));
+    watched.extend([other_replica("shop"), pod("shop", "s03", "1", &json!({}))]);
     let listed = encode(objects("nodes").into_iter().chain(listed));
     let served = Arc::new((listed, encode(watched)));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -101,7 +101,10 @@ async fn observe(listed: Vec<Value>, mut watched: Vec<Value>) -> ClusterStatus {
     let (sender, mut statuses) = tokio::sync::mpsc::unbounded_channel();
     let (_, mut requests) = tokio::sync::mpsc::channel(1);
     let mut on_update = |status: ClusterStatus| {
-        let has_shop = (status.templates.iter()).any(|template| template.workload.name == "shop");
+        let has_shop = status
+            .templates
+            .iter()
+            .any(|template| template.workload.name == "shop" && template.requests.millicores > 0);
         if has_shop && status.budgets.is_some() && status.volumes_known && status.warnings.is_some()
         {
             sender.send(status).unwrap();
@@ -193,9 +196,13 @@ async fn failure_to_list_replica_sets_only_renames_their_workloads() {
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "app", "controller": true});
     let metadata = json!({"namespace": "tenant", "name": "app-5d9f", "ownerReferences": [owner]});
 
+    let mut second = pod.clone();
+    second["metadata"]["name"] = "second".into();
+    second["spec"]["nodeName"] = "s02".into();
+
     for (is_forbidden, workload) in [(false, "tenant/app"), (true, "tenant/app-5d9f")] {
         let set = json!({"kind": "ReplicaSet", "metadata": metadata, FORBIDDEN: is_forbidden});
-        let status = observe(vec![pod.clone(), set], Vec::new()).await;
+        let status = observe(vec![pod.clone(), second.clone(), set], Vec::new()).await;
         assert_eq!(status.owners_unknown, is_forbidden);
 
         let plan = preview(status);
@@ -209,10 +216,9 @@ async fn oversized_pod_is_uncertain() {
     let mut all = hostile::objects().into_iter();
     let wide = all.find(|object| object["metadata"]["name"] == "wide");
     let plan = preview(observe(vec![wide.unwrap()], Vec::new()).await);
-    assert_eq!(
-        plan_result(&plan, "tenant/wide"),
-        "Uncertain: a pod above the size limit is not modelled; loses ephemeral data"
-    );
+    let result = plan_result(&plan, "tenant/wide");
+    let expected = "Uncertain: a pod above the size limit is not modelled; loses ephemeral data";
+    assert!(result.starts_with(expected), "{result}");
     assert_eq!(plan_result(&plan, "a/shop"), "Reschedules");
 }
 

@@ -13,7 +13,7 @@ use super::{
     fixtures::{TestFleet, maintain, remove},
     harmless::{empty_dir, mounting},
     preview,
-    workloads::{HOST, pod, web},
+    workloads::{HOST, other_replica, pod, web},
 };
 
 /// Returns a pod on s03 that is controlled by an object of this API version and kind.
@@ -127,7 +127,10 @@ fn network_volume_follows_its_pod() {
     let fixture = web(&database(
         json!({"nfs": {"server": "nas", "path": "/orders"}}),
     ));
-    assert_eq!(row(&fixture, &remove(&["s03"])), "✓ Reschedules");
+    assert_eq!(
+        row(&fixture, &remove(&["s03"])),
+        "▲ Down until its new pod is Ready: a StatefulSet cannot start an extra pod"
+    );
 }
 
 #[test]
@@ -200,7 +203,7 @@ fn problem_of_one_replica_does_not_affect_the_others() {
 
 #[test]
 fn unchecked_or_unready_workload_is_unknown() {
-    let mut pods = [pod("shop", "s03", "1", &json!({}))];
+    let mut pods = [pod("shop", "s03", "1", &json!({})), other_replica("shop")];
     let request = remove(&["s03"]);
 
     let mut unchecked = web(&pods);
@@ -242,7 +245,11 @@ fn budget_of_an_operator_is_unknown_instead_of_blocking() {
     let summary = summary(&fixture.plan(&request).unwrap());
     assert!(!summary.contains("PodDisruptionBudget"), "{summary}");
 
-    let fixture = web(&[owned_by("apps/v1", "StatefulSet", "pg"), budget]);
+    let fixture = web(&[
+        owned_by("apps/v1", "StatefulSet", "pg"),
+        other_replica("pg"),
+        budget,
+    ]);
     assert_eq!(row(&fixture, &request), "▲ Blocked by PDB a/pg-primary");
 }
 
@@ -277,7 +284,7 @@ fn writable_host_path_is_data_unless_it_holds_sockets_or_logs() {
         pod["spec"]["containers"][0]["volumeMounts"] =
             json!([{"name": "host", "mountPath": "/host"}]);
         assert!(
-            row(&web(&[pod]), &maintain("s03")).starts_with(mark),
+            row(&web(&[pod, other_replica("app")]), &maintain("s03")).starts_with(mark),
             "{path}"
         );
     }

@@ -4,13 +4,14 @@ use pooldeck_external::k8s::snapshot::from_objects;
 use pooldeck_model::cluster::control_plane::Inspection;
 use pooldeck_planner::{
     ops::{Plan, Request, Upgrade},
-    plan::{Confirmation, compare::regressions},
+    plan::compare::regressions,
 };
 use serde_json::{Value, json};
 
 use super::{
     fixtures::{TestFleet, fleet_of, maintain, name, now, remove, resize, server},
     preview,
+    verdicts::confirmation,
 };
 
 pub const HOST: &str = "kubernetes.io/hostname";
@@ -43,6 +44,11 @@ pub fn pod(app: &str, node: &str, cpu: &str, spec: &Value) -> Value {
     json!({"kind": "Pod", "metadata": meta, "spec": spec, "status": status})
 }
 
+/// Returns a second replica of `app`, which keeps it up while s03 is drained.
+pub fn other_replica(app: &str) -> Value {
+    pod(app, "s01", "0", &json!({}))
+}
+
 pub fn results(plan: &Plan) -> Vec<String> {
     preview::review(plan)
         .workloads
@@ -58,22 +64,29 @@ fn removing_s03(workloads: &[Value]) -> Vec<String> {
 
 #[test]
 fn constrained_pods_are_unschedulable_with_their_reasons() {
-    for request in [remove(&["s03"]), maintain("s03")] {
-        let plan = web(&objects("scheduling-constraints"))
-            .plan(&request)
-            .unwrap();
-        assert_eq!(
-            results(&plan),
-            [
-                "default/apart: Unschedulable: pod anti-affinity leaves no node",
-                "default/picky: Unschedulable: no other node has disk=ssd",
-                "default/port: Unschedulable: host port 8088 is in use",
-            ]
-        );
-        assert!(
-            matches!(&plan.summary.confirm, Confirmation::TypeName { reason, .. } if reason.contains("default/apart"))
-        );
-    }
+    let fixture = web(&objects("scheduling-constraints"));
+
+    let plan = fixture.plan(&remove(&["s03"])).unwrap();
+    assert_eq!(
+        results(&plan),
+        [
+            "default/apart: Unschedulable: pod anti-affinity leaves no node",
+            "default/picky: Unschedulable: no other node has disk=ssd",
+            "default/port: Unschedulable: host port 8088 is in use",
+        ]
+    );
+    assert!(confirmation(&plan).contains("default/apart"));
+
+    let plan = fixture.plan(&maintain("s03")).unwrap();
+    assert_eq!(
+        results(&plan),
+        [
+            "default/apart: Fewer replicas until its server returns: pod anti-affinity leaves no node",
+            "default/picky: Down until its server returns: no other node has disk=ssd",
+            "default/port: Fewer replicas until its server returns: host port 8088 is in use",
+        ]
+    );
+    assert!(confirmation(&plan).contains("default/picky"));
 }
 
 #[test]
@@ -104,6 +117,7 @@ fn coredns_moves_to_the_control_plane() {
         pod("dns", "s02", "0.1", &spec),
         pod("dns", "s03", "0.1", &spec),
         pod("web", "s03", "1", &json!({})),
+        other_replica("web"),
     ];
     assert_eq!(
         removing_s03(&pods),
@@ -135,7 +149,9 @@ fn cordoned_node_remains_a_spread_domain() {
     );
     assert_eq!(
         results(&web(&pods).plan(&maintain("s03")).unwrap()),
-        [format!("a/web: Unschedulable: topology spread over {HOST}")]
+        [format!(
+            "a/web: Fewer replicas until its server returns: topology spread over {HOST}"
+        )]
     );
 }
 
@@ -143,6 +159,7 @@ fn cordoned_node_remains_a_spread_domain() {
 fn competing_pods_are_uncertain_but_one_must_lose() {
     let pods = [("x", "s03"), ("y", "s03"), ("z", "s02")]
         .map(|(app, node)| pod(app, node, "3", &json!({})));
+    let pods = [&pods[..], &["x", "y"].map(other_replica)].concat();
     let plan = web(&pods).plan(&remove(&["s03"])).unwrap();
     assert_eq!(
         results(&plan),
@@ -203,6 +220,7 @@ fn new_node_has_its_labels_reservations_and_daemon_sets() {
         let mut fixture = web(&[
             daemon_set,
             pod("db", "s03", "7", &json!({"nodeSelector": {"disk": "ssd"}})),
+            other_replica("db"),
         ]);
         fixture
             .fleet
@@ -229,7 +247,7 @@ fn pending_pod_may_reach_a_new_node_before_its_daemon_set() {
     pending["spec"]["nodeName"] = Value::Null;
     let mut request = resize("web", "", "");
     (request.add, request.remove) = ([name("s04")].into(), [name("s03")].into());
-    let plan = web(&[daemon_set, full, evicted, pending])
+    let plan = web(&[daemon_set, full, evicted, pending, other_replica("y")])
         .plan(&request.into())
         .unwrap();
     assert_eq!(
@@ -301,7 +319,7 @@ fn empty_spread_selector_counts_every_pod_since_1_38() {
         for node in cluster.nodes.values_mut() {
             version.clone_into(&mut node.version);
         }
-        let refusal = format!("a/web: Unschedulable: topology spread over {HOST}");
+        let refusal = format!("a/web: Down until its server returns: topology spread over {HOST}");
         results(&fixture.plan(request).unwrap()).contains(&refusal)
     };
 

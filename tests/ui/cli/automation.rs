@@ -99,7 +99,11 @@ fn dead_worker_is_replaced_in_two_steps() {
         refused.code == 1 && refused.stderr.contains("could run twice"),
         "{refused:?}"
     );
-    let removed = fleet.run("server replace s02 --confirm web --wait");
+    let preview = fleet.json("server replace s02 --plan-only");
+    let plan = preview["id"].as_str().unwrap();
+    let removed = fleet.run(&format!(
+        "server replace s02 --confirm web --plan {plan} --wait"
+    ));
     assert_eq!(removed.code, 0, "{removed:?}");
     assert_eq!(fleet.json("server show s02")["state"], "quarantined");
     assert_eq!(fleet.run("server return s02").code, 0);

@@ -19,7 +19,7 @@ fn bash_completes_subcommands_and_flags() {
         String::from_utf8(output.output().unwrap().stdout).unwrap()
     };
     assert_eq!(complete("pooldeck pool resi"), "resize\n");
-    assert_eq!(complete("pooldeck apply --pl"), "--plan-only\n");
+    assert_eq!(complete("pooldeck apply --plan-"), "--plan-only\n");
 }
 
 #[test]

@@ -17,8 +17,8 @@ use crate::{
     api::{ApiError, PodQuery, Write},
     context::Context,
     objects::{
-        Pod, Release, Service,
-        release::{ReleaseFacts, TEMPLATE_HASH_LABEL, budget_obstacle},
+        Budget, Pod, Release, Service,
+        release::{ReleaseFacts, TEMPLATE_HASH_LABEL},
     },
 };
 
@@ -125,9 +125,7 @@ impl Drain<'_> {
                 continue;
             };
 
-            // The status of a budget is unsettled while the ReplicaSet replaces the pod.
-            let forbidding = budgets.iter().filter(|budget| budget.protects_both_of_two);
-            if budget_obstacle(&forbidding.collect::<Vec<_>>()).is_some() {
+            if budgets.iter().any(Budget::forbids_every_disruption) {
                 has_restored |= restore(self.context, pod, release).await?;
             }
         }

@@ -84,6 +84,13 @@ impl Budget {
     pub const fn is_met_by_second_replica(&self) -> bool {
         self.counts.required <= 1 && !self.protects_both_of_two
     }
+
+    /// Returns whether it needs all of its pods, and would still do so if there were one more.
+    ///
+    /// Unlike [`Self::allows_disruption`], this is also correct while a pod is released.
+    pub const fn forbids_every_disruption(&self) -> bool {
+        self.protects_both_of_two && self.counts.required >= self.counts.total
+    }
 }
 
 /// Returns the value of [`Budget::protects_both_of_two`]. Kubernetes rounds both percentages up.

@@ -100,7 +100,7 @@ impl ReleaseFacts<'_> {
 ///
 /// A budget counts a released pod as healthy, but not as expected. It would therefore allow the
 /// eviction even if its author has forbidden every disruption.
-pub fn budget_obstacle(budgets: &[&Budget]) -> Option<ReplaceFirstObstacle> {
+fn budget_obstacle(budgets: &[&Budget]) -> Option<ReplaceFirstObstacle> {
     let budget = match budgets {
         [] => return None,
         [budget] => budget,

@@ -342,7 +342,7 @@ fn refused_evictions(pods: &PodImpact) -> Vec<Finding> {
 fn interrupted_workloads(pods: &PodImpact) -> Option<Finding> {
     let workloads = pods.workloads().iter();
     let interrupted: Vec<_> = workloads
-        .filter(|impact| impact.is_interrupted && !impact.result().ends_pods())
+        .filter(|impact| impact.interruption.is_some() && !impact.result().is_failure())
         .collect();
 
     let text = match interrupted[..] {

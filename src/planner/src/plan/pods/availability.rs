@@ -133,7 +133,7 @@ impl<'c, 'a> Availability<'c, 'a> {
 
         let mut outages = Vec::new();
         for (workload, impact) in workloads {
-            let concerns = impact.other_concerns.into_iter();
+            let concerns = impact.outage_concerns().into_iter();
             outages.extend(concerns.map(|concern| (workload, concern)));
         }
         outages
@@ -200,11 +200,7 @@ impl<'c, 'a> Availability<'c, 'a> {
                 let reason = format!("may be down until its new pod is Ready: {reason}");
                 impact.add_concern(WorkloadResult::Uncertain, reason);
             }
-            Continuity::Interrupted(reason) => {
-                impact.is_interrupted = true;
-                let reason = format!("down until its new pod is Ready: {reason}");
-                impact.add_concern(WorkloadResult::Interrupted, reason);
-            }
+            Continuity::Interrupted(reason) => impact.interruption = Some(reason.clone()),
             _ => (),
         }
 
@@ -386,6 +382,13 @@ fn short_name(service: &ServiceEndpoints) -> &str {
 }
 
 impl WorkloadImpact {
+    /// Returns the concerns that [`Availability::assess`] adds.
+    fn outage_concerns(&self) -> Vec<Concern> {
+        let mut concerns = self.other_concerns.clone();
+        self.add_interruption(&mut concerns);
+        concerns
+    }
+
     /// Adds a concern about one pod, unless another batch has done so.
     fn add_concern(&mut self, result: WorkloadResult, reason: String) {
         let concern = Concern::new(result, 1, reason);

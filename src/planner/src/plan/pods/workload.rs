@@ -73,9 +73,9 @@ pub struct WorkloadImpact {
     /// The replacement of its last Ready pod starts before that pod is evicted.
     #[serde(skip_serializing_if = "is_default")]
     pub is_replaced_first: bool,
-    /// That is known to be impossible, so the workload is down until its new pod is Ready.
+    /// Why that is known to be impossible, so that the workload is down until its new pod is Ready.
     #[serde(skip_serializing_if = "is_default")]
-    pub is_interrupted: bool,
+    pub interruption: Option<String>,
     /// An admission webhook that fails closed is down without its pods.
     #[serde(skip_serializing_if = "is_default")]
     pub serves_webhook: bool,
@@ -155,6 +155,7 @@ impl WorkloadImpact {
         }
         concerns.extend(self.scheduling_concerns());
         concerns.extend_from_slice(&self.other_concerns);
+        self.add_interruption(&mut concerns);
         if self.held_by_spread > 0
             && let Some(budget) = &self.paced_by
         {
@@ -185,6 +186,17 @@ impl WorkloadImpact {
 
         concerns.sort_by_key(|concern| concern.result);
         concerns
+    }
+
+    /// Inserts the workload's own outage before those of its Services, unless all of its pods fail anyway.
+    pub(super) fn add_interruption(&self, concerns: &mut Vec<Concern>) {
+        let all_fail = concerns
+            .iter()
+            .any(|concern| concern.result.is_failure() && concern.pods >= self.pods);
+        if let Some(reason) = self.interruption.as_ref().filter(|_| !all_fail) {
+            let reason = format!("down until its new pod is Ready: {reason}");
+            concerns.insert(0, Concern::new(WorkloadResult::Interrupted, 1, reason));
+        }
     }
 
     fn budget_concerns(&self) -> Vec<Concern> {

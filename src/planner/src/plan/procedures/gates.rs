@@ -225,7 +225,7 @@ fn availability_env(pool: &Pool, pods: &PodImpact) -> Env {
     env::env([
         ("REPLACE_FIRST", replaces_first.to_string()),
         ("REPLACED_FIRST", keys(|impact| impact.is_replaced_first)),
-        ("INTERRUPTED", keys(|impact| impact.is_interrupted)),
+        ("INTERRUPTED", keys(|impact| impact.interruption.is_some())),
         ("WEBHOOK_BACKENDS", keys(|impact| impact.serves_webhook)),
     ])
 }
