@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, error::Error, iter, path::Path, sync::Arc, time
 use jiff::Timestamp;
 use kube::{
     Client, Config,
-    config::{KubeConfigOptions, Kubeconfig},
+    client::AuthError,
+    config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
 };
 use pooldeck_model::{
     ClusterStatus, Diagnostic, ErrorKind, ServerName,
@@ -160,14 +161,37 @@ async fn load_client(path: &Path) -> Result<Client, Box<dyn Error>> {
 
 /// Formats an error with those of its sources that it does not quote already.
 fn causes(error: &(dyn Error + 'static)) -> String {
+    let chain = || iter::successors(Some(error), |&error| error.source());
+    if let Some(text) = chain().find_map(without_credentials) {
+        return text;
+    }
+
     let mut text = error.to_string();
-    for source in iter::successors(error.source(), |&source| source.source()) {
+    for source in chain().skip(1) {
         let cause = source.to_string();
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }
     text
+}
+
+/// Describes an error whose own message quotes the kubeconfig, or the output of its exec plugin.
+fn without_credentials(error: &(dyn Error + 'static)) -> Option<String> {
+    if let Some(KubeconfigError::Parse(error)) = error.downcast_ref() {
+        let line = error.location().map(|at| format!(" at line {}", at.line()));
+        return Some(format!("invalid kubeconfig{}", line.unwrap_or_default()));
+    }
+
+    match error.downcast_ref()? {
+        AuthError::AuthExecRun { out, .. } => {
+            let stderr = String::from_utf8_lossy(&out.stderr);
+            let text = format!("its exec plugin failed ({}) {stderr}", out.status);
+            Some(text.trim_end().to_owned())
+        }
+        AuthError::AuthExecParse(_) => Some("its exec plugin printed no ExecCredential".to_owned()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -179,6 +203,37 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn errors_of_a_kubeconfig_quote_no_credentials() {
+        let exec = |script: &str| {
+            let plugin = json!({"apiVersion": "client.authentication.k8s.io/v1", "command": "sh", "args": ["-c", script]});
+            json!({"exec": plugin}).to_string()
+        };
+        for (user, expected) in [
+            ("{token: hunter2".to_owned(), "invalid kubeconfig at line"),
+            (exec("echo hunter2; exit 1"), "its exec plugin failed"),
+            (exec("echo '{status: hunter2}'"), "no ExecCredential"),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let text = format!(
+                "current-context: a
+contexts: [{{name: a, context: {{cluster: a, user: a}}}}]
+clusters: [{{name: a, cluster: {{server: 'https://127.0.0.1:1', insecure-skip-tls-verify: true}}}}]
+users:
+- name: a
+  user: {user}
+"
+            );
+            std::fs::write(&file, text).unwrap();
+
+            let settings = PatchingSettings::default();
+            let result = Observation::of_cluster(file.path(), &settings, "s01").await;
+            let error = format!("{:?}", result.err().unwrap());
+            assert!(error.contains(expected), "{error}");
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
 
     /// Observes a node with one pod, through an account that may only read, and not `forbidden`.
     async fn observe_without(forbidden: &'static str) -> Result<Observation, String> {
