@@ -3,7 +3,7 @@
 //! Many sites mount one NFS export on every server, and give it to pods as a `hostPath`. That data follows
 //! its pod, which only the servers' probes can show.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, path::Path, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,24 @@ pub struct NetworkMount {
     pub target: String,
 }
 
+impl NetworkMount {
+    /// Returns whether the node with this name and address exports the mount itself.
+    fn is_served_by(&self, node: &str, address: Option<IpAddr>) -> bool {
+        // NFS and GlusterFS write `HOST:PATH`, and CIFS `//HOST/SHARE`.
+        let host = match self.source.strip_prefix("//") {
+            Some(share) => share.split('/').next(),
+            None => self.source.rsplit_once(':').map(|(host, _)| host),
+        };
+        let host = host.unwrap_or_default().trim_matches(['[', ']']);
+
+        if let Ok(ip) = host.parse::<IpAddr>() {
+            return ip.is_loopback() || Some(ip) == address;
+        }
+        let first_label = |name: &str| name.split('.').next().map(str::to_ascii_lowercase);
+        host == "localhost" || first_label(host) == first_label(node)
+    }
+}
+
 /// Returns the mounts that every node for workloads has. Empty if one of those has not been probed.
 pub fn shared_mounts(pool: &Pool, observed: &Observed) -> BTreeSet<NetworkMount> {
     let mounts = pool.workload_nodes().map(|(name, _)| {
@@ -34,13 +52,16 @@ pub fn shared_mounts(pool: &Pool, observed: &Observed) -> BTreeSet<NetworkMount>
 }
 
 impl ClusterStatus {
-    /// Stops counting the `hostPath` data on the pool's [`shared_mounts`] as local.
+    /// Stops counting the `hostPath` data on the pool's [`shared_mounts`] as local, except on a node
+    /// that exports them.
     pub fn discount_shared_mounts(&mut self, mounts: &BTreeSet<NetworkMount>) {
         if mounts.is_empty() {
             return;
         }
-        for node in self.nodes.values_mut() {
-            discount(node, mounts);
+        for (name, node) in &mut self.nodes {
+            let mut remote = mounts.clone();
+            remote.retain(|mount| !mount.is_served_by(name, node.internal_ip));
+            discount(node, &remote);
         }
     }
 }
@@ -83,4 +104,31 @@ fn is_shared(pod: &NamedPod, mounts: &BTreeSet<NetworkMount>) -> bool {
         mounts.iter().any(|mount| path.starts_with(&mount.target))
     };
     !pod.host_paths.is_empty() && pod.host_paths.iter().all(is_on_mount)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_serves_a_mount_from_its_own_name_or_address() {
+        for (source, expected) in [
+            ("s03:/export", true),
+            ("S03.example.org:/export", true),
+            ("10.0.0.3:/export", true),
+            ("[::1]:/export", true),
+            ("localhost:volume", true),
+            ("//s03/share", true),
+            ("s030:/export", false),
+            ("10.0.0.30:/export", false),
+            ("10.0.0.3:6789,10.0.0.4:6789:/", false),
+        ] {
+            let mount = NetworkMount {
+                source: source.to_owned(),
+                target: "/mnt".to_owned(),
+            };
+            let found = mount.is_served_by("s03", "10.0.0.3".parse().ok());
+            assert_eq!(found, expected, "{source}");
+        }
+    }
 }
