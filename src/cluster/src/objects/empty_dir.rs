@@ -10,20 +10,19 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-/// Directories for temporary files, sockets, logs and configuration, whatever their subdirectories are called.
-const SCRATCH_DIRECTORIES: [&str; 11] = [
+/// Directories for temporary files and sockets, whatever their subdirectories are called.
+const TEMPORARY_DIRECTORIES: [&str; 4] = ["/run", "/tmp", "/var/run", "/var/tmp"];
+
+/// The same for caches, logs and configuration.
+const SCRATCH_DIRECTORIES: [&str; 7] = [
     "/dev",
     "/etc",
-    "/run",
-    "/tmp",
     "/usr/local/etc",
     "/var/cache",
     // Istio adds a volume named `istio-data` to every pod of its mesh.
     "/var/lib/istio",
     "/var/lib/nginx",
     "/var/log",
-    "/var/run",
-    "/var/tmp",
 ];
 
 /// Directories in which services usually keep their state.
@@ -52,9 +51,9 @@ pub(super) fn data_path<'a>(pod: &ObjectMeta, spec: &'a PodSpec, volume: &str) -
     let init_containers = spec.init_containers.iter().flatten();
     let (sidecars, init_containers): (Vec<_>, Vec<_>) = init_containers
         .partition(|container| container.restart_policy.as_deref() == Some("Always"));
-    let is_filled_at_start = init_containers
-        .iter()
-        .any(|container| writable_mounts(container, volume).next().is_some());
+    let is_filled_at_start = init_containers.iter().any(|container| {
+        writable_mounts(container, volume).next().is_some() && !sets_permissions(container)
+    });
 
     let is_stateless = is_owned_by(pod, &["Deployment", "ReplicaSet", "ReplicationController"]);
     let name_sign = name_sign(volume);
@@ -63,7 +62,17 @@ pub(super) fn data_path<'a>(pod: &ObjectMeta, spec: &'a PodSpec, volume: &str) -
     for container in spec.containers.iter().chain(sidecars) {
         for mount in writable_mounts(container, volume) {
             let path = mount.mount_path.as_str();
-            if is_below(path, &SCRATCH_DIRECTORIES) {
+
+            // The examples of etcd and Kafka keep a StatefulSet's data in such directories.
+            let is_named_as_data = !is_stateless && name_sign == Some(Sign::Data);
+            if is_named_as_data && is_below(path, &TEMPORARY_DIRECTORIES) {
+                return Some(path);
+            }
+            if is_below(path, &TEMPORARY_DIRECTORIES) || is_below(path, &SCRATCH_DIRECTORIES) {
+                continue;
+            }
+
+            if is_stateless && is_unused_data_directory(container, path) {
                 continue;
             }
 
@@ -107,11 +116,35 @@ pub(super) fn writable_mounts<'a>(
     mounts.filter(move |mount| mount.name == volume && mount.read_only != Some(true))
 }
 
+/// Returns whether an init container runs `chown` or `chmod`, as charts do to prepare a data directory.
+fn sets_permissions(container: &Container) -> bool {
+    let mut words =
+        arguments(container).flat_map(|text| text.split(|c: char| !c.is_ascii_alphabetic()));
+    words.any(|word| word == "chown" || word == "chmod")
+}
+
 /// Returns whether the volume only gives a hardened container a home directory for its dotfiles.
 fn is_writable_home(container: &Container, path: &str) -> bool {
+    has_read_only_root(container) && Path::new(path).parent() == Some(Path::new("/home"))
+}
+
+/// Returns whether a hardened container has a writable `/data` that none of its settings mention.
+///
+/// Charts such as Traefik's always mount one, for features that are off by default.
+fn is_unused_data_directory(container: &Container, path: &str) -> bool {
+    let variables = container.env.iter().flatten();
+    let values = variables.filter_map(|variable| variable.value.as_ref());
+    let mut settings = arguments(container).chain(values);
+    path == "/data" && has_read_only_root(container) && !settings.any(|text| text.contains(path))
+}
+
+fn has_read_only_root(container: &Container) -> bool {
     let security = container.security_context.as_ref();
     security.is_some_and(|security| security.read_only_root_filesystem == Some(true))
-        && Path::new(path).parent() == Some(Path::new("/home"))
+}
+
+fn arguments(container: &Container) -> impl Iterator<Item = &String> {
+    container.command.iter().chain(&container.args).flatten()
 }
 
 pub(super) fn is_below(path: &str, directories: &[&str]) -> bool {
@@ -170,7 +203,8 @@ mod tests {
         // The results are for a Deployment, and for the other kinds.
         for (name, path, expected) in [
             ("v", "/tmp", [false, false]),
-            ("data", "/tmp/prometheus", [false, false]),
+            ("data", "/tmp/prometheus", [false, true]),
+            ("datadir", "/var/run/etcd", [false, true]),
             ("data", "/usr/local/etc/haproxy", [false, false]),
             ("istio-data", "/var/lib/istio/data", [false, false]),
             ("v", "/app/plugins", [false, false]),
@@ -208,6 +242,25 @@ mod tests {
             let spec = json!({"initContainers": containers, "containers": containers});
             assert_eq!(holds_data(kind, "data", &spec), expected, "{kind} {path}");
         }
+    }
+
+    #[test]
+    fn init_container_that_sets_permissions_does_not_fill_the_volume() {
+        let containers = mounting("storage", "/prometheus");
+        let mut spec = json!({"initContainers": containers, "containers": containers});
+        spec["initContainers"][0]["command"] = json!(["sh", "-c", "/bin/chown -R 65534 ."]);
+        assert!(holds_data("ReplicaSet", "storage", &spec));
+    }
+
+    #[test]
+    fn data_directory_of_a_hardened_deployment_counts_only_if_a_setting_names_it() {
+        let mut spec = json!({"containers": mounting("data", "/data")});
+        spec["containers"][0]["securityContext"] = json!({"readOnlyRootFilesystem": true});
+        assert!(!holds_data("ReplicaSet", "data", &spec));
+        assert!(holds_data("StatefulSet", "data", &spec));
+
+        spec["containers"][0]["args"] = json!(["--acme.storage=/data/acme.json"]);
+        assert!(holds_data("ReplicaSet", "data", &spec));
     }
 
     #[test]
