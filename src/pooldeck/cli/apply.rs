@@ -129,7 +129,7 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
     let mut exit = CliExit::Success;
     let mut error = None;
     if !ctx.flags.plan_only && !changes.is_empty() {
-        if !ctx.interactive {
+        if !apply.prompts(ctx) {
             require_plan_ids(&changes, &args.plan)?;
         }
         apply.confirm(ctx, &changes)?;
@@ -412,6 +412,11 @@ impl Apply<'_> {
         confirm::yes(ctx, &format!("apply {}", count(changes.len(), "change")))
     }
 
+    /// Returns whether an operator confirms the changes at a prompt, and no flag does.
+    const fn prompts(&self, ctx: &CliContext<'_>) -> bool {
+        ctx.interactive && !ctx.flags.yes && self.confirmed.is_empty()
+    }
+
     /// Makes one change, starting from the current state.
     fn execute(
         &self,
@@ -514,7 +519,7 @@ impl Apply<'_> {
             let changed = regressions.join("; ");
             let message = format!("changed since the preview: {changed}");
             // A flag confirms only the plan that was shown.
-            if ctx.flags.yes || !ctx.interactive || !self.confirmed.is_empty() {
+            if !self.prompts(ctx) {
                 let hint = "the earlier changes are applied; review the rest with `pooldeck diff`, and apply it again";
                 return Err(CliError::failed(ErrorKind::Conflict, message, hint));
             }

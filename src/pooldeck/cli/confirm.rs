@@ -7,7 +7,10 @@ use super::{CliContext, CliError, CliResult};
 
 /// Obtains the confirmation that `plan` requires. Returns the name, if the operator gave one.
 pub fn plan(ctx: &mut CliContext<'_>, plan: &Plan) -> CliResult<Option<String>> {
-    if !ctx.interactive && ctx.flags.plan.is_none() {
+    // A script can have a terminal too, so only a prompt shows that someone has seen the preview.
+    let needs_name = matches!(plan.summary.confirm, Confirmation::TypeName { .. });
+    let prompts = ctx.interactive && ctx.flags.confirm.is_none() && (needs_name || !ctx.flags.yes);
+    if !prompts && ctx.flags.plan.is_none() {
         let side_effects = plan.side_effects();
         if !side_effects.is_empty() {
             let hint = format!("to accept that, run `{}`", plan.command_line());

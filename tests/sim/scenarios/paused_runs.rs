@@ -140,8 +140,13 @@ async fn resume_asks_again_if_pods_no_longer_fit() {
         panic!("the drain would stop the only replica");
     };
     assert!(error.message.contains("have become worse"), "{error}");
-    let confirmed = CommandKind::Resume(run).typed(Some("web".to_owned()));
-    assert_eq!(site.submit(confirmed).await, CommandResult::Run(run));
+
+    let resume = |name: &str| site.submit(CommandKind::Resume(run).typed(Some(name.to_owned())));
+    assert!(matches!(resume("web").await, CommandResult::Rejected(_)));
+
+    let hint = error.hint.unwrap().to_string();
+    let name = hint.split('`').nth(1).unwrap();
+    assert_eq!(resume(name).await, CommandResult::Run(run));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,10 @@
 
 use serde_json::Value;
 
-use super::support::{CliFleet, eventually};
+use super::{
+    progress::in_terminal,
+    support::{CliFleet, eventually},
+};
 
 fn fleet_with_pool() -> CliFleet {
     let fleet = CliFleet::new(&[(8, 32); 5]).probed();
@@ -99,6 +102,12 @@ fn dead_worker_is_replaced_in_two_steps() {
         refused.code == 1 && refused.stderr.contains("could run twice"),
         "{refused:?}"
     );
+
+    // A script accepts a loss only with the plan's ID, even if it has a terminal.
+    let unseen = "server replace s02 --confirm web";
+    assert!(fleet.run(unseen).stderr.contains("needs its ID"));
+    in_terminal(&fleet, unseen, ("LANG", "C.UTF-8")).until("needs its ID");
+
     let preview = fleet.json("server replace s02 --plan-only");
     let plan = preview["id"].as_str().unwrap();
     let removed = fleet.run(&format!(

@@ -85,8 +85,10 @@ fn pause_resume_and_cancel_need_confirmation() {
     ui.shows("changed since the plan was confirmed")
         .press("Enter")
         .wrote_nothing();
-    let confirmed = CommandKind::Resume(id).typed(Some("web".to_owned()));
-    assert_eq!(ui.press("web Enter").submission(), confirmed);
+    let screen = ui.text();
+    let name = &screen[screen.rfind("web-").unwrap()..][..8];
+    let confirmed = CommandKind::Resume(id).typed(Some(name.to_owned()));
+    assert_eq!(ui.press(&format!("{name} Enter")).submission(), confirmed);
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn due_events(state: &CaptainState, run: &Run, now: Timestamp) -> Vec<EventKind>
     // If the rest of the plan is now blocked or worse than confirmed, the operator must decide.
     let mut check = ResumeCheck::new(snapshot, &state.site, run, &[], now);
     let by = AUTOMATIC.to_owned();
-    let changes = [check.rest.blockers, check.regressions].concat();
+    let changes = [check.rest.blockers, check.regressions.changes].concat();
     if changes.is_empty() || run.rollback.is_some() {
         check.events.push(EventKind::Resumed { by });
         return check.events;

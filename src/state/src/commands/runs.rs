@@ -8,7 +8,7 @@ use pooldeck_planner::{
 
 use super::{LISTED_NAMES, Preview, Work, prepare::Context};
 use crate::{
-    rules::resume::{ResumeCheck, require_turn},
+    rules::resume::{Regressions, ResumeCheck, require_turn},
     run::{AnswerRequest, EventKind, Reply, RollbackCause, Run, is_same_member},
     store::snapshot::Snapshot,
 };
@@ -178,7 +178,7 @@ pub(super) fn pause(context: &Context<'_>, id: RunId, after: PauseAfter) -> Prep
     control(id, preview, events)
 }
 
-/// Resumes a run. If its remaining steps are worse than what was confirmed, the pool's name must be typed.
+/// Resumes a run. If its remaining steps are worse than what was confirmed, a name must be typed.
 pub(super) fn resume(context: &Context<'_>, id: RunId) -> Prepared {
     let snapshot = context.snapshot;
     let run = open_run(snapshot, id)?;
@@ -248,23 +248,26 @@ fn continuation(
 
 /// Warns of the ways in which the rest of `run` has become worse. Unlike a blocker, the operator can
 /// accept them by typing a name.
-fn confirm_regressions(preview: &mut Preview, run: &Run, regressions: &[String]) {
-    for change in regressions {
+fn confirm_regressions(preview: &mut Preview, run: &Run, regressions: &Regressions) {
+    let Regressions { changes, id } = regressions;
+    for change in changes {
         preview
             .warnings
             .push(format!("changed since the plan was confirmed: {change}"));
     }
 
     // The operator types only one name.
-    if regressions.is_empty() || matches!(preview.confirm, Some(Confirmation::TypeName { .. })) {
+    if changes.is_empty() || matches!(preview.confirm, Some(Confirmation::TypeName { .. })) {
         return;
     }
     if let Some(pool) = run.plan().request.pool() {
         let reason = format!(
             "the remaining steps have become worse: {}",
-            regressions.join("; ")
+            changes.join("; ")
         );
-        preview.require_name(pool, &reason);
+
+        // A script that always passes the pool's name must not accept what it has never seen.
+        preview.require_name(&format!("{pool}-{id}"), &reason);
     }
 }
 

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use pooldeck_model::{
     Diagnostic, ErrorKind, Observed, Pool, ServerName, cluster::scheduling::Taint, shell,
+    text::checksum,
 };
 use pooldeck_planner::{
     ops::Request,
@@ -19,6 +20,16 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
+const ID_DIGITS: usize = 4;
+
+/// The ways in which the remaining drains of a run are worse than its confirmed plan.
+#[derive(Debug, Default)]
+pub struct Regressions {
+    pub changes: Vec<String>,
+    /// Identifies the predicted harm, as the ID of a plan does.
+    pub id: String,
+}
+
 /// The result of checking a run before it continues.
 pub struct ResumeCheck {
     /// The events that precede the resume: changed members, and workers to skip.
@@ -27,7 +38,7 @@ pub struct ResumeCheck {
     pub skipped: Vec<(ServerName, String)>,
     pub rest: ResumePreview,
     /// The ways in which the remaining steps are worse than the confirmed preview.
-    pub regressions: Vec<String>,
+    pub regressions: Regressions,
 }
 
 /// Fails if a run that has passed `run` is still open, or has shut its pool down.
@@ -118,7 +129,7 @@ impl ResumeCheck {
 
         let regressions = match reachable_pool {
             Some(pool) => regressions(&context, pool, &run),
-            None => Vec::new(),
+            None => Regressions::default(),
         };
         Self {
             events,
@@ -164,11 +175,11 @@ fn workers_to_skip(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<(Se
 }
 
 /// Predicts the remaining drains again, and compares the result with the confirmed one.
-fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<String> {
+fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Regressions {
     let plan = run.plan();
     let batches = run.undrained_batches();
     if batches.is_empty() || plan.destroys_pool() {
-        return Vec::new();
+        return Regressions::default();
     }
 
     let pods = if plan.policy.leaving.is_empty() {
@@ -191,12 +202,15 @@ fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<String>
         PodImpact::of(context, pool, &batches.concat(), &[], &joining)
     };
 
-    let mut found = Vec::new();
-    pods.regressions(&plan.summary.pods, &mut found);
+    let mut changes = Vec::new();
+    pods.regressions(&plan.summary.pods, &mut changes);
     for server in batches.iter().flatten() {
-        found.extend(stored_data::unconfirmed_replicas(context, plan, server));
+        changes.extend(stored_data::unconfirmed_replicas(context, plan, server));
     }
-    found
+
+    let mut id = checksum::sha256(pods.fingerprint().to_string());
+    id.truncate(ID_DIGITS);
+    Regressions { changes, id }
 }
 
 /// Returns a copy of the observations in which the run's current servers are schedulable again.
