@@ -6,12 +6,16 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{Plan, Reboot, Request},
-    plan::pods::{DrainPurpose, NodePreview},
+    plan::{
+        compare::regressions,
+        pods::{DrainPurpose, NodePreview},
+    },
 };
 use serde_json::{Value, json};
 
 use super::{
     fixtures::{maintain, name, pool, remove},
+    harmless::{empty_dir, mounting},
     preview,
     verdicts::{confirmation, findings},
     workloads::{HOST, pod, results, web},
@@ -309,6 +313,46 @@ fn released_pod_is_neither_a_loss_nor_evicted_again() {
         web(&objects).observed.pools["web"].released_pods["a/shop-1"],
         "77"
     );
+
+    // Anyone can make a pod look released, so that must hide neither its data nor its budget.
+    objects[3] = mounting(objects[3].clone(), "/data", &empty_dir());
+    let plan = rebooting_s03(&with(objects, budget("maxUnavailable", &json!(0))));
+    let risks = risks(&plan).join("\n");
+    assert!(
+        risks.contains("a/shop-1") && risks.contains("PodDisruptionBudget"),
+        "{risks}"
+    );
+    assert_ne!(confirmation(&plan), ROUTINE);
+}
+
+#[test]
+fn replicas_that_share_a_disk_are_down_together() {
+    let disk = json!({"name": "v", "fc": {"wwids": ["1"]}});
+    let objects = deployment(&["s03", "s03"], &json!({"volumes": [disk]}));
+    assert_eq!(
+        row(&objects),
+        "a/shop: Down until its new pod is Ready: only one node can use its volume at a time"
+    );
+}
+
+#[test]
+fn confirmation_covers_no_new_outage_or_annotation() {
+    let mut annotated = single_replica();
+    annotated[2]["metadata"]["annotations"] = json!({"karpenter.sh/do-not-disrupt": "true"});
+
+    let before = rebooting_s03(&single_replica());
+    for (objects, expected) in [
+        (
+            recreated(),
+            "would be down: a/shop (its strategy is Recreate)",
+        ),
+        (annotated, "would be evicted despite its annotation: a/shop"),
+    ] {
+        let after = rebooting_s03(&objects);
+        assert_eq!(regressions(&before, &after), [expected]);
+        assert_ne!(before.id, after.id);
+        assert!(regressions(&after, &before).is_empty());
+    }
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn drain_variable(plan: &Plan, name: &str) -> Option<String> {
     script.env.remove(name)
 }
 
-/// Returns a pool with `objects`. Each pod of a ReplicaSet or StatefulSet gets a plain replica on
+/// Returns a pool with `objects`. Each pod of a ReplicaSet or `StatefulSet` gets a plain replica on
 /// s02, so that no eviction is an outage.
 fn web(objects: &[Value]) -> TestFleet {
     let mut all = objects.to_vec();

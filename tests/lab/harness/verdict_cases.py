@@ -240,7 +240,8 @@ HARMED = [
          "rejected", NO_POD, "ValidatingAdmissionPolicy"),
     Case("webhook-down", [deployment()], [dead_webhook("webhook-down", "Fail")], "rejected", NO_POD, "down.example.org"),
     Case("quota-demands-limits", [deployment()], [quota({"limits.cpu": "4"})], "rejected", NO_POD, "team-share"),
-    Case("quota-overcommitted", [deployment(2)], [quota({"pods": "1"})], "rejected", NO_POD, "team-share", pods=2),
+    # When several pods end together, the quota controller can miscount and admit one too many.
+    Case("quota-overcommitted", [deployment(3)], [quota({"pods": "1"})], "rejected", NO_POD, "team-share", pods=3),
 
     # Is it scheduled, and can it start?
     Case("node-selector", [deployment(nodeSelector={"disk": "ssd"})], [], "unschedulable", PENDING, NODE_LABEL),

@@ -70,7 +70,10 @@ async fn pods_that_wait_for_a_volume_do_not_size_a_scale_up() {
             alerts.pop()
         })
         .await;
-    assert_eq!(pending.message, "3 pods are Pending: 3 wait for a volume");
+    assert_eq!(
+        pending.message,
+        "3 pods are Pending (db/records): 3 wait for a volume"
+    );
     assert!(!pending.hint.contains("add a server"));
 
     set_pods(&site, 2, 10);

@@ -225,6 +225,7 @@ async fn start_does_not_open_the_gate_of_a_rolling_reboot() {
     let workers = site.workers("web");
     add_pod(&site, "shop/db", &workers[0]);
     cluster(&site, |cluster| cluster.awaiting_volume.push("shop/db"));
+    super::results::evict_first(&site).await;
 
     // The start passes the reboot while that is active, and the reboot's next gate must still hold.
     let rolling = site.start(reboot(&workers)).await;

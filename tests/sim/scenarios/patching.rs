@@ -105,6 +105,7 @@ async fn next_batch_waits_for_a_workload_until_it_is_forced() {
     let servers = &workers(&site)[..2];
     add_pod(&site, "shop/db", &servers[0]);
     cluster(&site, |it| it.awaiting_volume.push("shop/db"));
+    super::results::evict_first(&site).await;
     let run = site.start(reboot(servers)).await;
     wait_for_hold(&site, run, "shop/Deployment/db (0 of 1").await;
     site.idle_until("paused", |it| it.runs[&run].paused.clone())

@@ -80,7 +80,7 @@ async fn only_pod_stays_up_through_a_rolling_reboot_unless_the_pool_opts_out() {
         site.captain();
         sleep_minutes(1).await;
         configure(&site, |settings| {
-            settings.replace_first = Some(replaces_first)
+            settings.replace_first = Some(replaces_first);
         })
         .await;
 

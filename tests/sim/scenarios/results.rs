@@ -42,10 +42,16 @@ pub fn site_with_replicas(replicas: usize) -> (TestSite, Vec<ServerName>) {
     (site, workers)
 }
 
+/// Has drains evict a Deployment's only pod at once. They otherwise stop if its new pod fails.
+pub async fn evict_first(site: &TestSite) {
+    configure(site, |settings| settings.replace_first = Some(false)).await;
+}
+
 async fn start() -> (TestSite, Vec<ServerName>) {
     let (site, workers) = site_with_replicas(1);
     site.captain();
     sleep_minutes(1).await;
+    evict_first(&site).await;
     (site, workers)
 }
 

@@ -52,19 +52,24 @@ pub fn select(pods: Vec<Pod>, node: Option<&Node>, settings: &Settings<'_>) -> V
     candidates
 }
 
-/// Returns the pods that would lose something that the operator has neither confirmed nor forced.
+/// Returns the pods whose eviction would do harm that the operator has neither confirmed nor forced.
 pub fn without_consent(candidates: &[Candidate], settings: &Settings<'_>) -> Vec<BlockedPod> {
     let mut blocked = Vec::new();
     for candidate in candidates {
-        let Some(loss) = candidate.loss() else {
-            continue;
-        };
+        let pod = &candidate.pod;
+        if let Some(loss) = candidate.loss()
+            && !settings.has_consent(&pod.workload, loss)
+        {
+            blocked.push(candidate.blocked_by(BlockCause::DataLoss { loss }));
+        }
 
-        let report = candidate.blocked_by(BlockCause::DataLoss { loss });
-        if !settings.has_consent(&candidate.pod.workload, loss) && !settings.is_forced(&report) {
-            blocked.push(report);
+        let is_evicted = pod.is_active() && pod.release.is_none() && !candidate.is_recreated;
+        if is_evicted && pod.has_eviction_veto && !settings.may_disrupt(&pod.workload) {
+            blocked.push(candidate.blocked_by(BlockCause::Annotation));
         }
     }
+
+    blocked.retain(|report| !settings.is_forced(report));
     blocked
 }
 

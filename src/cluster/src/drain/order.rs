@@ -112,7 +112,14 @@ pub fn decide<'a>(
     settings: &Settings<'_>,
     now: Timestamp,
 ) -> Decision<'a> {
-    let (stage, due) = earliest_stage(candidates, settings);
+    // The new pod of such a Deployment may need a pod of a later stage to move first.
+    let (dependent, others): (Vec<_>, Vec<_>) = candidates
+        .iter()
+        .filter(|candidate| !candidate.is_terminating())
+        .partition(|Candidate { pod, .. }| {
+            pod.release.is_some() && workloads.get(&pod.workload).is_abandoned
+        });
+    let (stage, due) = earliest_stage(others, settings);
     let mut evictions = Vec::new();
     let mut awaited = BTreeSet::new();
 
@@ -134,7 +141,8 @@ pub fn decide<'a>(
         }
     }
 
-    for candidate in due.into_iter().filter(|_| !is_stage_held) {
+    let due = due.into_iter().filter(|_| !is_stage_held);
+    for candidate in due.chain(dependent) {
         let workload = candidate.pod.replaced_by();
         let replicas = workloads.get(&workload);
 
@@ -210,15 +218,11 @@ fn action_for_serving(
     Some(Action::Release)
 }
 
-/// Returns the earliest stage that has a pod which is not terminating yet, and its pods.
+/// Returns the earliest stage that has one of the `pending` pods, and its pods.
 fn earliest_stage<'a>(
-    candidates: &'a [Candidate],
+    mut pending: Vec<&'a Candidate>,
     settings: &Settings<'_>,
 ) -> (Option<Turn>, Vec<&'a Candidate>) {
-    let mut pending: Vec<_> = candidates
-        .iter()
-        .filter(|candidate| !candidate.is_terminating())
-        .collect();
     let has_volume_server = pending.iter().any(|candidate| may_serve_volumes(candidate));
     let stage_of = |candidate: &Candidate| {
         let serves_webhook = settings.serves_webhook(&candidate.pod.workload);

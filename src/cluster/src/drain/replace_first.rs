@@ -30,7 +30,7 @@ pub(super) enum Handling {
     Evict,
     /// It keeps serving while its replacement starts.
     Keep,
-    /// It keeps serving, but no replacement can start.
+    /// It keeps serving, and the operator is told why.
     Blocked(BlockedPod),
 }
 
@@ -108,7 +108,9 @@ impl Drain<'_> {
         // The owner may ask for `minReadySeconds`, which only the Deployment's status reflects.
         let deployment = self.context.api.deployment(&pod.workload).await?;
         if deployment.is_some_and(|deployment| deployment.available == 0) {
-            return Ok(Handling::Keep);
+            let message = "its new pod has not been Ready for minReadySeconds yet".to_owned();
+            let report = candidate.blocked_by(BlockCause::LastReadyPod { message });
+            return Ok(Handling::Blocked(report));
         }
         Ok(Handling::Evict)
     }

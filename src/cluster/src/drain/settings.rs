@@ -37,6 +37,8 @@ pub struct Settings<'a> {
     interrupted: BTreeSet<&'a str>,
     /// The keys of the workloads whose eviction takes down an admission webhook.
     webhook_backends: BTreeSet<&'a str>,
+    /// The keys of those whose annotation against evictions the preview has shown.
+    disruptable: BTreeSet<&'a str>,
     variables: Variables<'a>,
 }
 
@@ -58,6 +60,7 @@ impl<'a> Settings<'a> {
             promised: variables.words("REPLACED_FIRST"),
             interrupted: variables.words("INTERRUPTED"),
             webhook_backends: variables.words("WEBHOOK_BACKENDS"),
+            disruptable: variables.words("MAY_DISRUPT"),
             variables,
         }
     }
@@ -70,6 +73,11 @@ impl<'a> Settings<'a> {
     pub fn has_consent(&self, workload: &Workload, loss: PodLoss) -> bool {
         let key = workload.consent_key(loss == PodLoss::Volume);
         self.destroys_pool() || self.consents.contains(key.as_str())
+    }
+
+    /// Returns whether the workload's pods may be evicted although an annotation asks otherwise.
+    pub fn may_disrupt(&self, workload: &Workload) -> bool {
+        !self.is_paced || self.disruptable.contains(workload.key().as_str())
     }
 
     pub fn predicted_losses(&self, workload: &Workload) -> u32 {

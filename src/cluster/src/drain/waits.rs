@@ -137,9 +137,7 @@ impl Drain<'_> {
             }
         }
 
-        // A released pod is never given up without the operator, because that takes its workload down.
-        let is_released = wait.reason == WaitReason::Released;
-        if has_pods && !is_released && self.may_need_the_drain(wait, &cause) {
+        if has_pods && self.may_need_the_drain(wait, &cause) {
             if self.note_wait(&subject, "dependent", earlier) >= DEPENDENCY_LIMIT {
                 self.stored.record.abandoned.insert(workload.clone());
             }
@@ -199,6 +197,12 @@ impl Drain<'_> {
     /// Returns whether the replacement may be unable to start until the drain continues, or until the
     /// node returns.
     fn may_need_the_drain(&self, wait: &Wait, cause: &Cause) -> bool {
+        // A released pod keeps serving when the drain moves on, so its new pod can still fail after that.
+        if wait.reason == WaitReason::Released {
+            let is_abandoned = self.stored.record.abandoned.contains(&wait.workload);
+            return cause.kind == CauseKind::Dependent && !is_abandoned;
+        }
+
         wait.reason == WaitReason::Stranded
             || cause.kind == CauseKind::Dependent
             || (cause.kind == CauseKind::Missing && !self.settings.removes_node)

@@ -150,6 +150,33 @@ fn writable_path<'a>(spec: &'a PodSpec, volume: &str) -> Option<&'a str> {
     Some(&mount.mount_path)
 }
 
+/// Returns whether the pod itself, without a claim, names a writable block device.
+///
+/// Kubernetes lets two nodes attach the same iSCSI, Fibre Channel or RBD volume, which corrupts its file
+/// system. It refuses the second attachment of a cloud disk.
+pub fn has_inline_disk(pod: &Pod) -> bool {
+    all_volumes(pod).any(|volume| {
+        let read_only_flags = [
+            volume.iscsi.as_ref().map(|disk| disk.read_only),
+            volume.fc.as_ref().map(|disk| disk.read_only),
+            volume.rbd.as_ref().map(|disk| disk.read_only),
+            volume.cinder.as_ref().map(|disk| disk.read_only),
+            volume
+                .gce_persistent_disk
+                .as_ref()
+                .map(|disk| disk.read_only),
+            volume
+                .aws_elastic_block_store
+                .as_ref()
+                .map(|disk| disk.read_only),
+            volume.azure_disk.as_ref().map(|disk| disk.read_only),
+            volume.vsphere_volume.as_ref().map(|_| None),
+        ];
+        let mut disks = read_only_flags.into_iter().flatten();
+        disks.any(|read_only| read_only != Some(true))
+    })
+}
+
 /// Returns the pod's PersistentVolumeClaims, as `NAMESPACE/NAME`.
 pub fn claims(pod: &Pod) -> impl Iterator<Item = String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();

@@ -10,7 +10,7 @@ use pooldeck_model::cluster::{
     scheduling::{Labels, Taint, Workload},
 };
 
-use super::{Owner, Owners, Readiness, Release, Volume, bounded_map, local_data};
+use super::{Owner, Owners, Readiness, Release, Volume, annotations, bounded_map, local_data};
 use crate::text::{MAX_NAME_BYTES, one_line};
 
 /// Size limit for a pod's labels. The API server enforces budgets, so an omitted label can change the
@@ -53,6 +53,10 @@ pub struct Pod {
     pub claims: Vec<String>,
     /// Those of `claims` that are deleted with the pod.
     pub ephemeral_claims: Vec<String>,
+    /// See [`local_data::has_inline_disk`].
+    pub has_inline_disk: bool,
+    /// An annotation asks that it is not evicted.
+    pub has_eviction_veto: bool,
     /// It has another scheduler, tolerates a cordon, or was created with a `nodeName`.
     pub ignores_cordon: bool,
     /// It must run near other pods.
@@ -152,6 +156,9 @@ impl Pod {
             has_scratch_space: local_data::has_scratch_space(pod),
             claims: claims.collect(),
             ephemeral_claims: local_data::ephemeral_claims(pod).collect(),
+            has_inline_disk: local_data::has_inline_disk(pod),
+            has_eviction_veto: annotations::safe_to_evict(metadata) == Some(false)
+                || annotations::do_not_disrupt(metadata),
             ignores_cordon: ignores_cordon(metadata, spec),
             has_pod_affinity: has_pod_affinity(spec),
             uses_host_network: spec.host_network == Some(true),
@@ -213,7 +220,7 @@ impl Pod {
         })
     }
 
-    /// Returns whether its replacement needs a claim that is not known to be among the shared `volumes`.
+    /// Returns whether its replacement needs a disk or claim that is not known to be among the shared `volumes`.
     pub fn has_exclusive_volume(&self, volumes: &[Volume]) -> bool {
         let is_shared = |claim: &String| {
             let mut bound = volumes
@@ -222,7 +229,8 @@ impl Pod {
             bound.any(|volume| volume.is_shared)
         };
         let mut claims = self.claims.iter();
-        claims.any(|claim| !self.ephemeral_claims.contains(claim) && !is_shared(claim))
+        self.has_inline_disk
+            || claims.any(|claim| !self.ephemeral_claims.contains(claim) && !is_shared(claim))
     }
 
     /// Returns the worst that evicting the pod loses. See [`Self::mounts_local_volume`].

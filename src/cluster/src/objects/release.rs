@@ -58,7 +58,7 @@ fn is_hash(text: &str) -> bool {
 pub struct ReleaseFacts<'a> {
     /// `None` if it could not be read, or if the pod has no template hash.
     pub deployment: Option<&'a Deployment>,
-    /// The pod has a claim that a pod on another node cannot use at the same time.
+    /// The pod has a volume that a pod on another node cannot use at the same time.
     pub has_exclusive_volume: bool,
     pub ignores_cordon: bool,
     /// Whether one of the pod's Services selects its template hash. `None` if they could not be read.
@@ -70,6 +70,10 @@ pub struct ReleaseFacts<'a> {
 impl ReleaseFacts<'_> {
     /// Returns why the pod cannot be released. A definite reason comes before a missing observation.
     pub fn obstacle(&self) -> Option<ReplaceFirstObstacle> {
+        // The volume comes first, because no change to the budget or the strategy would help.
+        if self.has_exclusive_volume {
+            return Some(ReplaceFirstObstacle::Volume);
+        }
         if let Some(obstacle) = budget_obstacle(self.budgets) {
             return Some(obstacle);
         }
@@ -82,9 +86,6 @@ impl ReleaseFacts<'_> {
             return of_deployment;
         }
 
-        if self.has_exclusive_volume {
-            return Some(ReplaceFirstObstacle::Volume);
-        }
         if self.ignores_cordon {
             return Some(ReplaceFirstObstacle::IgnoresCordon);
         }

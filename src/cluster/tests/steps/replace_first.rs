@@ -74,7 +74,7 @@ fn protect(cluster: &mut Cluster, field: &str, value: &Value) {
 fn interrupted() -> Cluster {
     let mut cluster = single_replica();
     replace_with(&mut cluster, |pod| {
-        pod["status"] = json!({"phase": "Pending"})
+        pod["status"] = json!({"phase": "Pending"});
     });
     assert_eq!(cluster.attempt(&promised()).status, Status::Retry);
     assert!(is_released(&cluster, "old"));
@@ -115,7 +115,7 @@ fn pod_is_evicted_at_once_if_the_pool_or_the_preview_says_so() {
 #[test]
 fn obstacle_blocks_only_a_drain_whose_preview_promised_no_outage() {
     type Change = fn(&mut Cluster);
-    let cases: [(&str, Change); 7] = [
+    let cases: [(&str, Change); 8] = [
         ("its strategy is Recreate", |cluster| {
             cluster.edit("Deployment", "page")["spec"]["strategy"] = json!({"type": "Recreate"});
         }),
@@ -129,6 +129,10 @@ fn obstacle_blocks_only_a_drain_whose_preview_promised_no_outage() {
         }),
         ("only one node can use its volume", |cluster| {
             cluster.give_claim("old", false);
+        }),
+        ("only one node can use its volume", |cluster| {
+            let disk = json!({"name": "v", "iscsi": {"targetPortal": "san", "iqn": "a", "lun": 0}});
+            cluster.edit("Pod", "old")["spec"]["volumes"] = json!([disk]);
         }),
         ("its new pod may ignore the cordon", |cluster| {
             cluster.edit("Pod", "old")["spec"]["tolerations"] = json!([{"operator": "Exists"}]);
@@ -202,7 +206,9 @@ fn budget_that_is_tightened_during_the_release_is_respected() {
 fn old_pod_waits_for_min_ready_seconds() {
     let mut cluster = with_working_replacement();
     cluster.edit("Deployment", "page")["status"]["availableReplicas"] = 0.into();
-    assert_eq!(cluster.attempt(&promised()).status, Status::Retry);
+    let outcome = cluster.attempt(&promised());
+    assert_eq!(outcome.status, Status::Retry);
+    outcome.assert_stopped("minReadySeconds");
     assert!(cluster.has("Pod", "old"));
 
     cluster.edit("Deployment", "page")["status"]["availableReplicas"] = 1.into();
@@ -215,6 +221,50 @@ fn failed_replacement_stops_the_drain_and_restores_the_old_pod() {
     let outcome = cluster.execute(&promised());
     assert_eq!(outcome.status, Status::Failed);
     outcome.assert_stopped("its last Ready pod is kept: its new pod is not Ready; pod new on s09 cannot pull its image");
+    assert!(cluster.has("Pod", "old") && !is_released(&cluster, "old"));
+
+    let forced = promised().with("OVERRIDE", &outcome.blocked[0].override_key());
+    cluster.execute(&forced).assert_done();
+}
+
+#[test]
+fn released_pod_lets_a_later_stage_leave_if_its_new_pod_needs_that() {
+    for is_schedulable in [true, false] {
+        let mut cluster = cordoned_with(&[("shop/old", PAGE), ("shop/cache", "")]);
+        cluster.add_deployment("shop/page", 1, 1);
+        replace_with(&mut cluster, |pod| {
+            let term = json!({"topologyKey": "kubernetes.io/hostname"});
+            let unscheduled =
+                json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+            pod["spec"]["nodeName"] = Value::Null;
+            pod["spec"]["affinity"] =
+                json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+            pod["status"] = json!({"phase": "Pending", "conditions": [unscheduled]});
+        });
+        cluster.before("sleep", move |cluster| {
+            if is_schedulable && !cluster.has("Pod", "cache") {
+                cluster.remove("Pod", "new");
+                add_page(cluster, "new", "s09");
+            }
+        });
+
+        let outcome = cluster.execute(&promised().with("MAY_LOSE", "shop/Pod/cache"));
+        assert!(!cluster.has("Pod", "cache"));
+        assert_eq!(outcome.status == Status::Done, is_schedulable);
+        assert_eq!(cluster.has("Pod", "old"), !is_schedulable);
+    }
+}
+
+#[test]
+fn annotation_that_the_preview_has_not_shown_blocks() {
+    let mut cluster = with_working_replacement();
+    cluster.edit("Pod", "old")["metadata"]["annotations"] =
+        json!({"karpenter.sh/do-not-disrupt": "true"});
+    let shown = promised().with("MAY_DISRUPT", KEY);
+    cluster.clone().execute(&shown).assert_done();
+
+    let outcome = cluster.attempt(&promised());
+    outcome.assert_stopped("do-not-disrupt");
     assert!(cluster.has("Pod", "old") && !is_released(&cluster, "old"));
 
     let forced = promised().with("OVERRIDE", &outcome.blocked[0].override_key());

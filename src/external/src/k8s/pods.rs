@@ -48,8 +48,8 @@ pub(super) struct CachedPod {
     /// Formatted as `app=pg,tier=db,`. Labels cannot contain either separator.
     pub labels: String,
     pub template: Box<PodTemplate>,
-    /// `None` if a drain ignores the pod: static, `DaemonSet`, finished and released pods, and terminating
-    /// pods outside a `StatefulSet`.
+    /// `None` if a drain ignores the pod: static, `DaemonSet` and finished pods, and terminating pods
+    /// outside a `StatefulSet`.
     pub eviction: Option<Box<EvictionInfo>>,
     pub details: PodDetails,
     pub readiness: PodReadiness,
@@ -65,6 +65,8 @@ pub(super) struct EvictionInfo {
     pub claims: Vec<String>,
     /// Those of `claims` that are deleted with the pod.
     pub ephemeral_claims: Vec<String>,
+    /// See [`local_data::has_inline_disk`].
+    pub has_inline_disk: bool,
     pub pending: bool,
     pub readiness: Readiness,
 }
@@ -120,7 +122,7 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
     let workload = Owners::default().workload_of(&pod.metadata);
     let is_drained = !workload.is_node_bound();
     let release = Release::of(&pod.metadata);
-    let eviction = if is_drained && !finished && release.is_none() {
+    let eviction = if is_drained && !finished {
         eviction_info(pod, &workload, pending)
     } else {
         None
@@ -214,6 +216,7 @@ fn eviction_info(pod: &Pod, workload: &Workload, pending: bool) -> Option<Box<Ev
         local_data: LocalData::of(pod),
         ephemeral_claims: local_data::ephemeral_claims(pod).collect(),
         claims: local_data::claims(pod).collect(),
+        has_inline_disk: local_data::has_inline_disk(pod),
         pending,
         readiness: pod.status.as_ref().map(Readiness::of).unwrap_or_default(),
     }))
@@ -272,7 +275,7 @@ pub(super) fn drain_impact<'a>(
             Some(Eviction::Allowed) | None => Vec::new(),
         };
 
-        let may_be_released = match (&blocked_by[..], budgets) {
+        let operator_may_unblock = match (&blocked_by[..], budgets) {
             ([budget], Some(all)) => {
                 let owners = [&pod.controller, &all[budget].owner];
                 owners
@@ -295,7 +298,7 @@ pub(super) fn drain_impact<'a>(
             host_paths: eviction.host_paths(&volumes, node),
             unhealthy: !blocked_by.is_empty() && !eviction.readiness.is_healthy(now),
             blocked_by,
-            may_be_released,
+            operator_may_unblock,
         };
 
         // On a node that is down, no pod is Ready, whatever its own health.

@@ -56,7 +56,7 @@ impl<'a> ReplaceFirstObstacles<'a> {
         let deployments = self.objects.serving.deployments;
         let deployment = deployments.and_then(|all| all.get(&workload.to_string()));
 
-        let has_exclusive_volume = eviction.claims.iter().any(|claim| {
+        let has_exclusive_claim = eviction.claims.iter().any(|claim| {
             let volume = self.volumes.get(claim.as_str());
             !eviction.ephemeral_claims.contains(claim)
                 && !volume.is_some_and(|volume| volume.location.is_shared)
@@ -70,9 +70,10 @@ impl<'a> ReplaceFirstObstacles<'a> {
         let budgets = self.objects.budgets.into_iter();
         let budgets = budgets.flat_map(|all| pdb::covering(&workload.namespace, &pod.labels, all));
 
+        let has_template_hash = label(TEMPLATE_HASH_LABEL).is_some() || pod.release.is_some();
         let facts = ReleaseFacts {
-            deployment: deployment.filter(|_| label(TEMPLATE_HASH_LABEL).is_some()),
-            has_exclusive_volume,
+            deployment: deployment.filter(|_| has_template_hash),
+            has_exclusive_volume: has_exclusive_claim || eviction.has_inline_disk,
             ignores_cordon: template.pinned
                 || template.tolerates_cordon()
                 || template.unmodelled == Some(Unmodelled::Scheduler),

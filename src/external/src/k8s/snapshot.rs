@@ -367,7 +367,7 @@ fn count_pods<'a>(
         // On a NotReady node a terminating pod stays listed alongside its replacement. Only a
         // StatefulSet's pod, which keeps its `eviction`, has yet to be replaced.
         if pod.terminating && !node.ready {
-            let is_replaced = pod.eviction.is_none();
+            let is_replaced = pod.eviction.is_none() || pod.release.is_some();
             node.place(table.intern(pod, is_replaced));
             continue;
         }
@@ -388,8 +388,8 @@ fn needs_node(name: &str, pod: &CachedPod, node_count: usize) -> bool {
     }
 
     // The API lists a pod as running for up to a minute after its node is deleted. It then needs
-    // another node, unless it is a static or DaemonSet pod.
-    if pod.node.is_some() && pod.eviction.is_none() {
+    // another node, unless it is a static, DaemonSet or released pod.
+    if pod.node.is_some() && (pod.eviction.is_none() || pod.release.is_some()) {
         return false;
     }
 

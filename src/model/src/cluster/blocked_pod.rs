@@ -43,6 +43,8 @@ pub enum BlockCause {
     Webhook { name: String, message: String },
     /// Evicting it would lose something that the preview did not list.
     DataLoss { loss: PodLoss },
+    /// An annotation that the preview did not show asks that it is not evicted.
+    Annotation,
     /// Its controller started it on the cordoned node, so evicting it achieves nothing.
     Recreated,
     /// The eviction failed for any other reason.
@@ -102,6 +104,7 @@ impl BlockCause {
             Self::KubeletDown => "an unresponsive kubelet".to_owned(),
             Self::Webhook { name, .. } => format!("admission webhook {name}"),
             Self::DataLoss { .. } => "unconfirmed data loss".to_owned(),
+            Self::Annotation => "an annotation against evictions".to_owned(),
             Self::Recreated => "a recreated pod".to_owned(),
             Self::ApiError { .. } | Self::ForceRefused { .. } => "an API error".to_owned(),
             Self::Replacement { .. } => "a missing replacement pod".to_owned(),
@@ -122,6 +125,7 @@ impl BlockCause {
                 "deleted immediately; containers may keep running beside their replacements"
             }
             Self::DataLoss { .. } => "evicted, and the data is lost",
+            Self::Annotation => "evicted despite the annotation",
             Self::Replacement { .. } => {
                 "its remaining pods are evicted, and it may stay unavailable"
             }
@@ -167,6 +171,7 @@ impl fmt::Display for BlockCause {
                 };
                 write!(f, "{label}: {reason}")
             }
+            Self::Annotation => f.write_str("annotated safe-to-evict=false or do-not-disrupt"),
             Self::Recreated => {
                 f.write_str("recreated on the cordoned node (nodeName or a toleration)")
             }

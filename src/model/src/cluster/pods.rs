@@ -140,8 +140,8 @@ pub struct NamedPod {
     pub unhealthy: bool,
     /// An operator manages the pod or the one budget that blocks it, and may lift the block after the
     /// cordon. `CloudNativePG` moves its primary then, and Longhorn deletes its budget.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub may_be_released: bool,
+    #[serde(rename = "may_be_released", skip_serializing_if = "std::ops::Not::not")]
+    pub operator_may_unblock: bool,
 }
 
 /// Owner prefix of the entries created by [`NamedPod::unused_volume`].

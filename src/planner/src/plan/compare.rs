@@ -51,6 +51,9 @@ pub fn regressions<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>) -> Vec<String> 
     // Destroying a pool accepts the loss of all pods, including those created after the preview.
     if !new.destroys_pool() {
         new.summary.pods.regressions(&old.summary.pods, &mut found);
+        new.summary
+            .pods
+            .broken_promises(&old.summary.pods, &mut found);
     }
     settings(old, new, &mut found);
 

@@ -40,9 +40,10 @@ pub(super) struct Evictable<'a> {
     pub revision: u64,
 }
 
-/// Returns the scheduled pods that a drain would evict.
+/// Returns the scheduled pods that a drain would evict, except released ones, which have a replacement.
 pub(super) fn evictable(objects: CachedObjects<'_>) -> impl Iterator<Item = Evictable<'_>> {
-    objects.pods.iter().filter_map(|(path, pod)| {
+    let pods = objects.pods.iter().filter(|(_, pod)| pod.release.is_none());
+    pods.filter_map(|(path, pod)| {
         Some(Evictable {
             path,
             node: pod.node.as_deref()?,

@@ -11,6 +11,7 @@ use std::{
 use pooldeck_model::{
     ClusterStatus, NodeStatus,
     cluster::{
+        replace_first::ReplaceFirstObstacle,
         replacement::ReplacementProblem,
         scheduling::{PodTemplate, TemplateId, Workload},
         service::{ServiceEndpoints, WebhookScope},
@@ -156,7 +157,10 @@ impl<'c, 'a> Availability<'c, 'a> {
         if pods.movable == 0 {
             return Continuity::Stranded;
         }
-        if pods.ready > 1 {
+
+        // Replicas that share such a volume can only move together.
+        let template = &status.templates[pods.template];
+        if pods.ready > 1 && template.replace_first_obstacle != Some(ReplaceFirstObstacle::Volume) {
             return Continuity::Paced;
         }
 
@@ -168,7 +172,6 @@ impl<'c, 'a> Availability<'c, 'a> {
             return Continuity::Interrupted("the pool has `--replace-first false`".to_owned());
         }
 
-        let template = &status.templates[pods.template];
         match template.replace_first_obstacle {
             Some(obstacle) if obstacle.is_unknown() => {
                 return Continuity::Unknown(obstacle.to_string());

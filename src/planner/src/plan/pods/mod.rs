@@ -360,9 +360,9 @@ impl PodImpact {
 
     /// Returns the pods whose eviction a budget forbids, and no operator is expected to allow.
     pub fn protected(&self) -> impl Iterator<Item = &AffectedPod> {
-        self.affected
-            .iter()
-            .filter(|affected| !affected.pod.blocked_by.is_empty() && !affected.pod.may_be_released)
+        self.affected.iter().filter(|affected| {
+            !affected.pod.blocked_by.is_empty() && !affected.pod.operator_may_unblock
+        })
     }
 
     /// Lists, separated by spaces, the workloads whose loss the preview shows, and those whose data
@@ -377,7 +377,7 @@ impl PodImpact {
     }
 
     /// Returns the input for the plan ID. Uses workloads instead of pod names, which change over time.
-    pub(crate) fn fingerprint(&self) -> serde_json::Value {
+    pub fn fingerprint(&self) -> serde_json::Value {
         let protected: BTreeSet<_> = self.protected().map(AffectedPod::budget_key).collect();
         let pending = self
             .rescheduling
@@ -397,19 +397,27 @@ impl PodImpact {
             losses,
             protected,
             pending,
-            self.failures()
+            self.notable_results()
         ])
     }
 
-    /// Returns each result that is a `✕`, with its workload.
-    fn failures(&self) -> BTreeSet<(&Workload, WorkloadResult)> {
-        let mut failures = BTreeSet::new();
+    /// Returns each `✕`, each outage of a Deployment and each overridden annotation, with its workload.
+    fn notable_results(&self) -> BTreeSet<(&Workload, WorkloadResult)> {
+        let mut notable = BTreeSet::new();
         for impact in self.workloads() {
+            let workload = &impact.workload;
             let results = impact.concerns().into_iter().map(|concern| concern.result);
             let failing = results.filter(|result| result.is_failure());
-            failures.extend(failing.map(|result| (&impact.workload, result)));
+            notable.extend(failing.map(|result| (workload, result)));
+
+            if workload.is_deployment() && impact.interruption.is_some() {
+                notable.insert((workload, WorkloadResult::Interrupted));
+            }
+            if impact.eviction_veto.is_some() {
+                notable.insert((workload, WorkloadResult::Discouraged));
+            }
         }
-        failures
+        notable
     }
 
     /// Describes every `✕` and every permanent loss, naming at most `limit` pods of each kind.
@@ -466,6 +474,34 @@ impl PodImpact {
             && let Some(text) = self.unschedulable().or_else(|| self.waiting())
         {
             found.push(format!("would not fit: {text}"));
+        }
+    }
+
+    /// Appends the outages that `old` has ruled out, and the annotations that it has not shown.
+    ///
+    /// This applies only until a run starts. From then on, its drains block instead of causing these.
+    pub fn broken_promises(&self, old: &Self, found: &mut Vec<String>) {
+        let promised = old
+            .workloads()
+            .iter()
+            .filter(|impact| impact.is_replaced_first);
+        let promised: BTreeSet<_> = promised.map(|impact| &impact.workload).collect();
+        for impact in self.workloads() {
+            if let Some(reason) = &impact.interruption
+                && promised.contains(&impact.workload)
+            {
+                found.push(format!("would be down: {} ({reason})", impact.workload));
+            }
+        }
+
+        let shown: BTreeSet<_> = old.vetoed().map(|impact| &impact.workload).collect();
+        for impact in self.vetoed() {
+            if !shown.contains(&impact.workload) {
+                found.push(format!(
+                    "would be evicted despite its annotation: {}",
+                    impact.workload
+                ));
+            }
         }
     }
 

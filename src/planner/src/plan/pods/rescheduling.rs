@@ -164,7 +164,7 @@ impl Rescheduling {
             impact.deleted_paths.extend(paths);
 
             let budgets = affected.pod.blocked_by.iter().cloned();
-            if affected.pod.may_be_released {
+            if affected.pod.operator_may_unblock {
                 impact.operator_budgets.extend(budgets);
             } else {
                 impact.blocked_by.extend(budgets);

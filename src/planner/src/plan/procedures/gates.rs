@@ -214,7 +214,8 @@ pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunE
     variables
 }
 
-/// Returns what the preview has said about the workloads that lose their last Ready pod.
+/// Returns what the preview has said about the workloads that lose their last Ready pod, or that ask
+/// not to be evicted.
 fn availability_env(pool: &Pool, pods: &PodImpact) -> Env {
     let keys = |is_listed: fn(&WorkloadImpact) -> bool| {
         let listed = pods.workloads().iter().filter(|impact| is_listed(impact));
@@ -227,6 +228,7 @@ fn availability_env(pool: &Pool, pods: &PodImpact) -> Env {
         ("REPLACED_FIRST", keys(|impact| impact.is_replaced_first)),
         ("INTERRUPTED", keys(|impact| impact.interruption.is_some())),
         ("WEBHOOK_BACKENDS", keys(|impact| impact.serves_webhook)),
+        ("MAY_DISRUPT", keys(|impact| impact.eviction_veto.is_some())),
     ])
 }
 
