@@ -86,7 +86,9 @@ impl Cluster {
             let complete = budgets
                 .iter()
                 .filter(|budget| budget.counts.ready as usize == app.replicas);
-            complete.count() == app.budgets
+
+            // When a pod changes, the disruption controller updates only one of its budgets.
+            budgets.len() == app.budgets && complete.count() >= app.budgets.min(1)
         })
         .await;
         self.wait_for_ready(app.replicas).await
