@@ -210,9 +210,11 @@ fn node_of<'a>(pod: usize, workers: &[&'a str]) -> &'a str {
 fn replica_set(pod: &Value) -> Value {
     let metadata = &pod["metadata"];
     let name = &metadata["ownerReferences"][0]["name"];
+    let mut template = pod.clone();
+    template["spec"].as_object_mut().unwrap().remove("nodeName");
     json!({
         "metadata": {"namespace": metadata["namespace"], "name": name, "uid": "1"},
-        "spec": {"template": pod},
+        "spec": {"template": template},
     })
 }
 
