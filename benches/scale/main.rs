@@ -251,6 +251,12 @@ fn large_cluster(report: &mut Report) {
 
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
     let url = format!("sqlite:{}", path.display());
+
+    // The measurements restart the watch dozens of times, so the memory is read before.
+    run(&url, "what-if --zone r2 r3 r4 r5 r6", "etcd keeps quorum");
+    let name = "30,000 pods: peak RSS of the captain";
+    report.row(name, peak_rss_mb(), [300.0; 2], "MB");
+
     let mut preview = |name: &str, command: &str, expected: &str| {
         let name = format!("30,000 pods: {name}");
         measure_preview(report, &name, &*store, || run(&url, command, expected));
@@ -272,16 +278,13 @@ fn large_cluster(report: &mut Report) {
             "etcd keeps quorum",
         );
     }
+}
 
+fn peak_rss_mb() -> f64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib: f64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
-    report.row(
-        "30,000 pods: peak RSS of the captain",
-        kib * 1024.0 / 1e6,
-        [300.0; 2],
-        "MB",
-    );
+    kib * 1024.0 / 1e6
 }
 
 fn large_fleet(report: &mut Report) {
