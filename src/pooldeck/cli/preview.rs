@@ -172,7 +172,8 @@ pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Ve
             .map(|heading| vec![(Tone::Dim, heading)]),
     );
     for (index, row) in table.rows.iter().enumerate() {
-        if !verbose && index >= MAX_WORKLOAD_ROWS && row.mark == Health::Ok.mark() {
+        let is_last = index + 1 == table.rows.len();
+        if !verbose && index >= MAX_WORKLOAD_ROWS && !is_last && row.mark == Health::Ok.mark() {
             let rest = count(table.rows.len() - index, "more workload");
             lines.push(vec![(Tone::Dim, format!("✓ {rest} (list them with -v)"))]);
             break;

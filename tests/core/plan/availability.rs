@@ -322,7 +322,53 @@ fn released_pod_is_neither_a_loss_nor_evicted_again() {
         risks.contains("a/shop-1") && risks.contains("PodDisruptionBudget"),
         "{risks}"
     );
+    assert!(!risks.contains("controller"), "{risks}");
     assert_ne!(confirmation(&plan), ROUTINE);
+}
+
+#[test]
+fn single_replicas_that_require_each_other_cannot_start_first() {
+    let selector =
+        json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["shop", "cart"]}]});
+    let term = json!({"topologyKey": HOST, "labelSelector": selector});
+    let spec = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let shop = deployment(&["s03"], &spec);
+    let renamed = json!(shop)
+        .to_string()
+        .replace("shop-", "cart-")
+        .replace(":\"shop\"", ":\"cart\"");
+    let cart: Vec<Value> = serde_json::from_str(&renamed).unwrap();
+
+    let rows = results(&rebooting_s03(&[shop, cart].concat()));
+    let outage =
+        "Down until its new pod is Ready: pod affinity ties it to the old pods on its node";
+    assert_eq!(
+        rows,
+        ["cart", "shop"].map(|app| format!("a/{app}: {outage}"))
+    );
+}
+
+#[test]
+fn presumed_scratch_space_is_named_without_an_alarm() {
+    for (path, note) in [("/tmp", ""), ("/work", "; discards scratch space in /work")] {
+        let mut objects = single_replica();
+        objects[2] = mounting(objects[2].clone(), path, &empty_dir());
+        assert_eq!(row(&objects), format!("{STARTS_FIRST}{note}"));
+        assert_eq!(confirmation(&rebooting_s03(&objects)), ROUTINE);
+    }
+}
+
+#[test]
+fn preview_of_another_cluster_says_that_a_node_is_its_only_control_plane() {
+    let status = &web(&[]).observed.pools["web"];
+    let unknown = |node| {
+        let settings = PatchingSettings::default();
+        NodePreview::new(status, &settings, node, DrainPurpose::Remove)
+            .unwrap()
+            .unknown
+    };
+    assert!(unknown("s01")[0].contains("the only control plane"));
+    assert!(unknown("s02").is_empty());
 }
 
 #[test]

@@ -172,6 +172,7 @@ fn annotated_pod_is_a_warning_and_its_worker_ranks_last() {
         let plan = removal(&fixture);
         assert_eq!(confirmation(&plan), ROUTINE);
         assert_eq!(plan.summary.pods.safer_removal, Some(name("s02")));
+        assert!(plan.side_effects()[0].contains(shown));
 
         let shrink = fixture.plan(&resize("web", "-8", "").into()).unwrap();
         assert_eq!(shrink.summary.outgoing[0].server, name("s02"));

@@ -63,7 +63,7 @@ pub fn without_consent(candidates: &[Candidate], settings: &Settings<'_>) -> Vec
             blocked.push(candidate.blocked_by(BlockCause::DataLoss { loss }));
         }
 
-        let is_evicted = pod.is_active() && pod.release.is_none() && !candidate.is_recreated;
+        let is_evicted = pod.is_active() && !candidate.is_recreated;
         if is_evicted && pod.has_eviction_veto && !settings.may_disrupt(&pod.workload) {
             blocked.push(candidate.blocked_by(BlockCause::Annotation));
         }

@@ -14,7 +14,7 @@ use k8s_openapi::{
 const TEMPORARY_DIRECTORIES: [&str; 4] = ["/run", "/tmp", "/var/run", "/var/tmp"];
 
 /// The same for caches, logs and configuration.
-const SCRATCH_DIRECTORIES: [&str; 7] = [
+const SCRATCH_DIRECTORIES: [&str; 8] = [
     "/dev",
     "/etc",
     "/usr/local/etc",
@@ -23,10 +23,11 @@ const SCRATCH_DIRECTORIES: [&str; 7] = [
     "/var/lib/istio",
     "/var/lib/nginx",
     "/var/log",
+    "/var/spool/nginx",
 ];
 
 /// Directories in which services usually keep their state.
-const STATE_DIRECTORIES: [&str; 3] = ["/prometheus", "/srv", "/var/lib"];
+const STATE_DIRECTORIES: [&str; 4] = ["/export", "/prometheus", "/srv", "/var"];
 
 const SCRATCH_WORDS: &str = "bin cache caches cert certs conf config configs configuration keys log logs \
     plugin plugins run scratch secret secrets shm sock socket sockets ssl temp tls tmp tmpfs";
@@ -68,7 +69,7 @@ pub(super) fn data_path<'a>(pod: &ObjectMeta, spec: &'a PodSpec, volume: &str) -
             if is_named_as_data && is_below(path, &TEMPORARY_DIRECTORIES) {
                 return Some(path);
             }
-            if is_below(path, &TEMPORARY_DIRECTORIES) || is_below(path, &SCRATCH_DIRECTORIES) {
+            if is_scratch_directory(path) {
                 continue;
             }
 
@@ -93,6 +94,15 @@ pub(super) fn data_path<'a>(pod: &ObjectMeta, spec: &'a PodSpec, volume: &str) -
         }
     }
     None
+}
+
+/// Returns whether a path alone shows that nobody expects its files to be kept.
+pub(super) fn looks_like_scratch(path: &str) -> bool {
+    is_scratch_directory(path) || path_sign(path) == Some(Sign::Scratch)
+}
+
+fn is_scratch_directory(path: &str) -> bool {
+    is_below(path, &TEMPORARY_DIRECTORIES) || is_below(path, &SCRATCH_DIRECTORIES)
 }
 
 /// Returns whether the pod runs a virtual machine of `KubeVirt`. Its emptyDirs hold sockets and
@@ -218,6 +228,8 @@ mod tests {
             ("v", "/prometheus", [true, true]),
             ("v", "/home/jovyan", [true, true]),
             ("v", "/var/lib/rabbitmq", [true, true]),
+            ("jenkins-home", "/var/jenkins_home", [true, true]),
+            ("mssql", "/var/opt/mssql", [true, true]),
             ("cache", "/data", [true, true]),
             ("data", "/kafka-logs", [true, true]),
             ("main-db", "/alertmanager", [true, true]),

@@ -81,6 +81,20 @@ pub fn volumes<'a>(
     all.filter_map(|volume| LocalVolume::of(pod, spec, volume))
 }
 
+/// Returns the first mount path that is taken for scratch space only for lack of signs of data.
+pub fn presumed_scratch_path<'a>(pod: &'a ObjectMeta, spec: &'a PodSpec) -> Option<&'a str> {
+    if empty_dir::is_virtual_machine(pod) {
+        return None;
+    }
+
+    volumes(pod, spec).find_map(|volume| match volume {
+        LocalVolume::Scratch { mount_path } => {
+            mount_path.filter(|path| !empty_dir::looks_like_scratch(path))
+        }
+        _ => None,
+    })
+}
+
 impl<'a> LocalVolume<'a> {
     fn of(pod: &ObjectMeta, spec: &'a PodSpec, volume: &'a Volume) -> Option<Self> {
         if annotations::is_disposable(pod, &volume.name) {

@@ -257,6 +257,13 @@ fn released_pod_lets_a_later_stage_leave_if_its_new_pod_needs_that() {
 
 #[test]
 fn annotation_that_the_preview_has_not_shown_blocks() {
+    let mut released = interrupted();
+    released.edit("Pod", "old")["metadata"]["annotations"]["karpenter.sh/do-not-disrupt"] =
+        "true".into();
+    released
+        .attempt(&promised())
+        .assert_stopped("do-not-disrupt");
+
     let mut cluster = with_working_replacement();
     cluster.edit("Pod", "old")["metadata"]["annotations"] =
         json!({"karpenter.sh/do-not-disrupt": "true"});

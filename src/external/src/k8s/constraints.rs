@@ -7,7 +7,9 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use pooldeck_cluster::objects::{annotations, is_truncated, selector, was_created_with_node_name};
+use pooldeck_cluster::objects::{
+    annotations, is_truncated, local_data, selector, was_created_with_node_name,
+};
 use pooldeck_model::cluster::{
     scheduling::{
         AffinityTerm, HostPort, NodeAffinity, NodeTerm, PodTemplate, Requirement, Selector,
@@ -65,6 +67,7 @@ pub(super) fn template(workload: Workload, meta: &ObjectMeta, spec: &PodSpec) ->
         never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
         safe_to_evict: annotations::safe_to_evict(meta),
         do_not_disrupt: annotations::do_not_disrupt(meta),
+        scratch_path: local_data::presumed_scratch_path(meta, spec).map(volumes::printable_path),
         belongs_to_node: pod_roles::belongs_to_node(&workload, meta, spec),
         is_gang_member: pod_roles::is_gang_member(&workload, meta),
         termination: termination(meta, spec),

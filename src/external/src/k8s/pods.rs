@@ -226,7 +226,14 @@ impl CachedPod {
     /// Returns the value of [`NamedPod::owner`].
     fn owner(&self) -> Option<String> {
         let Workload { kind, name, .. } = &self.template.workload;
-        self.controller.is_some().then(|| format!("{kind} {name}"))
+        let has_owner = self.controller.is_some() || self.release.is_some();
+        has_owner.then(|| format!("{kind} {name}"))
+    }
+
+    /// Returns whether the pod is released, and so leaves without needing another node. A drain stops
+    /// for an annotation against evictions, so a preview must show such a pod like any other.
+    pub fn is_replaced(&self) -> bool {
+        self.release.is_some() && self.template.eviction_veto().is_none()
     }
 }
 

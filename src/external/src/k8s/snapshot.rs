@@ -373,7 +373,7 @@ fn count_pods<'a>(
         }
 
         node.add_requests(pod.template.requests);
-        let template = table.intern(pod, pod.terminating || pod.release.is_some());
+        let template = table.intern(pod, pod.terminating || pod.is_replaced());
         node.place(template);
         if node.ready && !pod.terminating && !pod.readiness.is_ready {
             *status.unready_pods.entry(template).or_default() += 1;

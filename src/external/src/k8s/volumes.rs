@@ -136,15 +136,15 @@ pub(super) struct LocalData {
 
 impl LocalData {
     pub fn of(pod: &Pod) -> Self {
-        let printable = |path: &str| one_line(path).chars().take(MAX_MOUNT_PATH_CHARS).collect();
-
         let mut data = Self::default();
         let spec = pod.spec.iter();
         for volume in spec.flat_map(|spec| local_data::volumes(&pod.metadata, spec)) {
             match volume {
-                LocalVolume::Scratch { mount_path } => data.scratch.push(mount_path.map(printable)),
+                LocalVolume::Scratch { mount_path } => {
+                    data.scratch.push(mount_path.map(printable_path))
+                }
                 LocalVolume::Ephemeral { mount_path } => {
-                    data.ephemeral.push(mount_path.map(printable));
+                    data.ephemeral.push(mount_path.map(printable_path));
                 }
                 LocalVolume::HostPath { path } => data.host_paths.push(path.to_owned()),
             }
@@ -181,6 +181,11 @@ impl LocalData {
         let scratch = self.scratch.iter().filter(move |_| protect_empty_dirs);
         self.ephemeral.iter().chain(scratch)
     }
+}
+
+/// Shortens a mount path for a preview.
+pub(super) fn printable_path(path: &str) -> String {
+    one_line(path).chars().take(MAX_MOUNT_PATH_CHARS).collect()
 }
 
 /// Returns the value of [`NamedPod::host_paths`]. A partial list could hide a directory on a local disk.

@@ -159,6 +159,9 @@ pub struct PodTemplate {
     /// Karpenter's `do-not-disrupt` annotation.
     #[serde(skip_serializing_if = "is_default")]
     pub do_not_disrupt: bool,
+    /// The mount path of an `emptyDir` that counts as scratch space only for lack of signs of data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub scratch_path: Option<String>,
     /// The pod serves only its own node, like that of a DaemonSet. A drain evicts it, but it needs no other node.
     #[serde(skip_serializing_if = "is_default")]
     pub belongs_to_node: bool,

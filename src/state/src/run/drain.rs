@@ -97,8 +97,10 @@ impl BlockedDrain<'_> {
     /// Describes what happens if the timeout expires without an answer.
     pub fn timeout_effect(&self) -> String {
         let server = self.server;
+        let mut causes = self.pods.iter().map(|pod| &pod.cause);
+        let awaits_new_pod = causes.any(|cause| matches!(cause, BlockCause::LastReadyPod { .. }));
         match self.on_timeout {
-            _ if self.has_done_harm() => {
+            _ if self.has_done_harm() || awaits_new_pod => {
                 format!("{server} is uncordoned, or sooner if pods keep failing")
             }
             IfBlocked::Wait => format!("{server} waits for an operator"),

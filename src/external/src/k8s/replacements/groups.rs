@@ -42,7 +42,7 @@ pub(super) struct Evictable<'a> {
 
 /// Returns the scheduled pods that a drain would evict, except released ones, which have a replacement.
 pub(super) fn evictable(objects: CachedObjects<'_>) -> impl Iterator<Item = Evictable<'_>> {
-    let pods = objects.pods.iter().filter(|(_, pod)| pod.release.is_none());
+    let pods = objects.pods.iter().filter(|(_, pod)| !pod.is_replaced());
     pods.filter_map(|(path, pod)| {
         Some(Evictable {
             path,

@@ -54,6 +54,8 @@ struct BatchPods {
     template: TemplateId,
     /// How many are not known to stay Pending.
     movable: u32,
+    /// Some of them may stay Pending even once all have been evicted.
+    may_be_unschedulable: bool,
 }
 
 /// The Ready pods of a cluster.
@@ -164,6 +166,9 @@ impl<'c, 'a> Availability<'c, 'a> {
             return Continuity::Paced;
         }
 
+        if workload.kind == "ReplicaSet" && status.owners_unknown {
+            return Continuity::Unknown(ReplaceFirstObstacle::UnknownDeployment.to_string());
+        }
         if !workload.is_deployment() {
             let reason = format!("a {} cannot start an extra pod", workload.kind);
             return Continuity::Interrupted(reason);
@@ -186,10 +191,21 @@ impl<'c, 'a> Availability<'c, 'a> {
         // The old pod is on a cordoned node, so only these constraints can make it an obstacle.
         if template.topology_keys().next().is_some()
             && let Some(prediction) = overlap().predictions.get(&pods.template)
-            && prediction.unschedulable > 0
-            && let Some(reason) = &prediction.reason
         {
-            return Continuity::Interrupted(format!("while the old pod runs, {reason}"));
+            if prediction.unschedulable > 0
+                && let Some(reason) = &prediction.reason
+            {
+                return Continuity::Interrupted(format!("while the old pod runs, {reason}"));
+            }
+
+            // Pods that require each other as neighbours are not proven unschedulable, but none can go first.
+            if prediction.rescheduled == 0
+                && !pods.may_be_unschedulable
+                && !template.affinity.is_empty()
+            {
+                let reason = "pod affinity ties it to the old pods on its node";
+                return Continuity::Interrupted(reason.to_owned());
+            }
         }
         Continuity::ReplacedFirst
     }
@@ -270,6 +286,7 @@ fn batch_pods<'a>(
     for (id, prediction) in &forecast.predictions {
         if let Some(pods) = workloads.get_mut(&status.templates[*id].workload) {
             pods.movable += prediction.pods - prediction.unschedulable;
+            pods.may_be_unschedulable |= prediction.rescheduled < prediction.pods;
         }
     }
     workloads

@@ -420,7 +420,7 @@ impl PodImpact {
         notable
     }
 
-    /// Describes every `✕` and every permanent loss, naming at most `limit` pods of each kind.
+    /// Describes every `✕`, permanent loss and overridden annotation, naming at most `limit` pods of each kind.
     pub(crate) fn harms(&self, limit: usize) -> Vec<String> {
         let mut harms = Vec::new();
         for (loss, pods) in self.by_loss() {
@@ -434,7 +434,8 @@ impl PodImpact {
             .workloads()
             .iter()
             .filter(|impact| impact.result().is_failure() && !impact.workload.is_bare_pod());
-        for impact in failing.take(limit) {
+        let vetoed = self.vetoed().filter(|impact| !impact.result().is_failure());
+        for impact in failing.take(limit).chain(vetoed.take(limit)) {
             harms.push(format!("{}: {}", impact.workload, impact.describe()));
         }
 

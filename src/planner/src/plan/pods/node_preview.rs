@@ -62,6 +62,10 @@ impl NodePreview {
             let data_obstacle = stored_data::cluster_obstacle(status, &server);
             cluster_blocker(cluster, node, Eviction::MustReschedule, data_obstacle)
         } else {
+            unknown.push(control_plane_doubt(
+                node,
+                status.nodes.len() - workers.len(),
+            ));
             Some("it is a control plane".to_owned())
         };
 
@@ -89,4 +93,14 @@ impl NodePreview {
         let message = format!("node \"{}\" not found", node.escape_debug());
         Err(Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint))
     }
+}
+
+/// Describes what the pods of a control plane do not show. The cluster has `control_planes` in total.
+fn control_plane_doubt(node: &str, control_planes: usize) -> String {
+    if control_planes == 1 {
+        return format!(
+            "{node} seems to be the only control plane: the API and etcd would stop with it"
+        );
+    }
+    format!("whether etcd keeps its quorum: {node} is one of {control_planes} control planes")
 }

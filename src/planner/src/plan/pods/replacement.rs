@@ -26,6 +26,8 @@ pub(super) struct EvictedPods<'a> {
     pub node_pods: u32,
     /// The annotation that asks not to evict one of them.
     pub eviction_veto: Option<&'static str>,
+    /// See [`PodTemplate::scratch_path`](pooldeck_model::cluster::scheduling::PodTemplate::scratch_path).
+    pub scratch_path: Option<&'a String>,
     pub is_gang: bool,
 }
 
@@ -47,12 +49,14 @@ impl<'a> EvictedPods<'a> {
                         fate,
                         node_pods: 0,
                         eviction_veto: None,
+                        scratch_path: None,
                         is_gang: false,
                     });
                     if template.belongs_to_node {
                         evicted.node_pods += count;
                     }
                     evicted.eviction_veto = evicted.eviction_veto.or(template.eviction_veto());
+                    evicted.scratch_path = evicted.scratch_path.or(template.scratch_path.as_ref());
                     evicted.is_gang |= template.is_gang_member;
                     *evicted.by_node.entry(name).or_default() += count;
                     evicted.max_evictions += count * drains_left;

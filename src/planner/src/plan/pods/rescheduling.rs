@@ -243,6 +243,7 @@ fn evicted_workloads<'a>(
             pods: evicted.count(),
             node_pods: evicted.node_pods,
             eviction_veto: eviction_veto.map(str::to_owned),
+            scratch_path: evicted.scratch_path.cloned(),
             is_unchecked: evicted.is_unchecked(),
             failing_jobs: evicted.failing_jobs(),
             other_concerns,

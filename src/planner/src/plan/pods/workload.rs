@@ -52,6 +52,9 @@ pub struct WorkloadImpact {
     /// The mount paths of the data that is deleted.
     #[serde(skip_serializing_if = "is_default")]
     pub deleted_paths: BTreeSet<String>,
+    /// The mount path of an `emptyDir` that is deleted too, but is presumed to hold no data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub scratch_path: Option<String>,
     /// How many of the pods serve only their own node, and so are not replaced elsewhere.
     #[serde(skip_serializing_if = "is_default")]
     pub node_pods: u32,
@@ -337,6 +340,14 @@ impl WorkloadImpact {
                 .iter()
                 .map(|concern| self.describe_concern(concern)),
         );
+
+        // Only the operator can tell whether the presumption is right.
+        if let Some(path) = &self.scratch_path
+            && !self.loses_data()
+            && self.result().moves_pods()
+        {
+            effects.push(format!("discards scratch space in {path}"));
+        }
 
         let is_missing_pods = self.unschedulable > 0 || self.result().ends_pods();
         let is_blocked = !self.budget_concerns().is_empty();
