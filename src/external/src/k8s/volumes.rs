@@ -141,7 +141,7 @@ impl LocalData {
         for volume in spec.flat_map(|spec| local_data::volumes(&pod.metadata, spec)) {
             match volume {
                 LocalVolume::Scratch { mount_path } => {
-                    data.scratch.push(mount_path.map(printable_path))
+                    data.scratch.push(mount_path.map(printable_path));
                 }
                 LocalVolume::Ephemeral { mount_path } => {
                     data.ephemeral.push(mount_path.map(printable_path));
