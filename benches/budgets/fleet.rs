@@ -240,14 +240,12 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
     };
     Pool {
         name: format!("pool{n:02}").parse().unwrap(),
-        desired: Capacity::new(16, Bytes::gib(63)),
+        desired: Capacity::new(16, Bytes::gib(63)).into(),
         control_planes: 1,
         endpoint: pooldeck_model::Endpoint::Hosts,
         adopted: false,
-        loans: std::collections::BTreeMap::new(),
         schedules: std::collections::BTreeMap::new(),
-        resized_by_schedule: false,
-        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
+        adjustment: None,
         external_etcd: false,
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),

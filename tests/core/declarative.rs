@@ -313,42 +313,6 @@ fn schema_reference_is_up_to_date() {
 }
 
 #[test]
-fn lender_does_not_replace_a_worker_that_it_has_lent() {
-    let mut state = web(7, "cores: 16");
-    apply(&mut state, "batch", "cores: 8");
-    let lent = state.fleet.pools["web"]
-        .with_role(Role::Worker)
-        .next()
-        .unwrap()
-        .0
-        .clone();
-    let removal = Resize {
-        remove: [lent.clone()].into(),
-        ..Resize::unchanged(pool("web"))
-    };
-    state.plan(&removal.into(), now()).unwrap();
-    assert!(!compare(&state, "web", "cores: 16").is_in_sync());
-
-    let addition = Resize {
-        add: [lent.clone()].into(),
-        ..Resize::unchanged(pool("batch"))
-    };
-    state.plan(&addition.into(), now()).unwrap();
-    let loan = pooldeck_model::pool::loan::Loan {
-        lender: pool("web"),
-        until: now(),
-    };
-    state
-        .fleet
-        .pools
-        .get_mut("batch")
-        .unwrap()
-        .loans
-        .insert(lent, loan);
-    assert_eq!(kinds(&state, "cores: 16"), []);
-}
-
-#[test]
 fn unset_fields_have_no_current_value() {
     let state = web(4, "cores: 8");
     for fields in [

@@ -39,7 +39,7 @@ pub fn preview_within(
         now,
         &site(snapshot),
     );
-    planned.map_err(|error| crate::loan::explain(snapshot, request, error, now, is_visible))
+    planned.map_err(|error| crate::shortage::explain(snapshot, request, error, now, is_visible))
 }
 
 /// Returns the facts to refresh before `request` is previewed, without simulating its drains.

@@ -27,7 +27,7 @@
 //! 2. [`await_observations`] waits until the captain has probed the servers and contacted the
 //!    clusters. [`stale_before_preview`] names what to observe again for this request.
 //! 3. [`plan()`] makes the plan: in this process, or on the captain if the store is remote. If there
-//!    are too few spares, the error lists the workers that other pools could lend.
+//!    are too few spares, the error lists the workers that other pools can spare.
 //! 4. The caller shows the plan, and the operator confirms it.
 //! 5. [`submit`] writes the command and waits for the result. The captain plans again, and rejects
 //!    a plan that is worse than the preview. After a timeout the command is withdrawn, so that it
@@ -44,10 +44,10 @@ pub mod declarative;
 mod follow;
 mod freshness;
 mod inventory_edit;
-mod loan;
 mod logs;
 mod open;
 mod remote_store;
+mod shortage;
 mod stale_facts;
 mod usage_totals;
 
@@ -64,9 +64,9 @@ pub use self::{
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
     inventory_edit::edit_inventory,
-    loan::suggest_move,
     logs::{LogReader, save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},
+    shortage::suggest_move,
     stale_facts::{
         MAX_FACTS_AGE, MAX_REFRESH_ROUNDS, count_pending_checks, stale_among, stale_for_failure,
         stale_for_preview,

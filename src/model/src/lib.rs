@@ -98,6 +98,7 @@ pub use self::{
     id::{BootId, Epoch, FleetId, FleetLabel, MachineId, PlanId, RunId},
     name::{PoolName, RemoteName, ServerName},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
+    pool::size::Size,
     pool::{
         CONTROL_PLANE_RESERVE, Member, Pool, Role,
         automation::{Automation, AutomationMode, AutomationSettings},

@@ -431,7 +431,7 @@ pub enum SettingsCommand {
     /// Show the fleet's settings
     #[command(arg = flags::output(), after_help = example("fleet show"))]
     Show,
-    /// Show the coming week: schedules, loans, maintenance windows and free capacity
+    /// Show the coming week: schedules, maintenance windows and free capacity
     #[command(arg = flags::output(), after_help = example("fleet capacity"))]
     Capacity,
 }

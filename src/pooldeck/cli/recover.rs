@@ -597,8 +597,8 @@ impl RecoveredPoolOutput {
             adopted: pool.adopted,
             desired_control_planes: pool.control_planes,
             source: recovered.source,
-            desired_cores: pool.desired.cores,
-            desired_memory_bytes: pool.desired.memory.0,
+            desired_cores: pool.desired.minimum().cores,
+            desired_memory_bytes: pool.desired.minimum().memory.0,
             size_inferred: recovered.size_inferred,
             packages: pool.repos.packages.clone(),
             images: pool.repos.images.clone(),
@@ -651,7 +651,7 @@ fn pool_lines(
     recovered: &RecoveredPool,
     backup: Option<&UsedBackup>,
 ) -> Vec<String> {
-    let desired = recovered.pool.desired;
+    let desired = recovered.pool.desired.minimum();
     let backup = backup.map_or_else(|| "none".to_owned(), UsedBackup::describe);
     let origin = if pool.size_inferred {
         "current capacity"

@@ -91,11 +91,15 @@ pub fn upgrade_store(ctx: &mut CliContext<'_>) -> CliResult<()> {
     if let Some(store) = location(ctx)?.open_for_upgrade(OpenMode::Existing)?
         && store.format()? < FORMAT
     {
-        let backup = Upgrade::prepare(&*store)?.apply(&*store)?;
+        let upgrade = Upgrade::prepare(&*store)?;
+        let backup = upgrade.apply(&*store)?;
         let backup = backup.display();
         ctx.note(format!(
             "upgraded the store to format {FORMAT}; its backup is {backup}"
         ))?;
+        for note in upgrade.notes {
+            ctx.note(note)?;
+        }
     }
     Ok(())
 }

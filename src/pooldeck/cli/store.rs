@@ -405,6 +405,8 @@ pub struct StoreUpgradeJson {
     to_format: u32,
     /// The copy of the store in its previous format. `null` if nothing was changed.
     backup: Option<PathBuf>,
+    /// What the upgrade changes that you must know.
+    notes: Vec<String>,
 }
 
 /// Converts the store to the current format, after confirmation. `--plan-only` only checks that it
@@ -444,9 +446,11 @@ fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
             from_format: from,
             to_format: FORMAT,
             backup,
+            notes: upgrade.notes,
         });
     }
-    ctx.print_all([line])
+    let notes = upgrade.notes.iter().map(|note| format!("note: {note}"));
+    ctx.print_all([line].into_iter().chain(notes))
 }
 
 /// Forgets a retired captain or etcd member, so that pools can use its host.

@@ -34,17 +34,8 @@ pub struct AutomationJson {
     renew_certs: AutomationMode,
     /// By name, in the format of the pools file.
     schedules: BTreeMap<String, ScheduleSpec>,
-    /// The workers that the pool has borrowed, by name.
-    loans: BTreeMap<String, LoanJson>,
     /// Empty if no captain is running.
     decisions: Vec<DecisionJson>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct LoanJson {
-    /// The pool to which the worker moves back.
-    lender: String,
-    until: Timestamp,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -95,13 +86,6 @@ impl AutomationJson {
             .schedules
             .iter()
             .map(|(name, schedule)| (name.to_string(), schedule.into()));
-        let loans = pool.loans.iter().map(|(worker, loan)| {
-            let document = LoanJson {
-                lender: loan.lender.to_string(),
-                until: loan.until,
-            };
-            (worker.to_string(), document)
-        });
         let decisions = decisions(snapshot, now)
             .iter()
             .filter(|decision| decision.pool == pool.name)
@@ -122,7 +106,6 @@ impl AutomationJson {
             priority: settings.priority,
             renew_certs: settings.renew_certs,
             schedules: schedules.collect(),
-            loans: loans.collect(),
             decisions: decisions.collect(),
         }
     }

@@ -18,7 +18,7 @@ use super::CapacityJson;
 pub struct CapacityWeekJson {
     /// The next seven days, divided wherever a server is expected to change pool.
     periods: Vec<PeriodJson>,
-    /// Each occurrence of a schedule, loan, maintenance or shortage, by its start.
+    /// Each occurrence of a schedule, maintenance or shortage, by its start.
     entries: Vec<CapacityEntryJson>,
 }
 

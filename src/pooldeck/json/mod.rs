@@ -27,7 +27,7 @@ mod usage;
 mod vm;
 mod what_if;
 
-use pooldeck_model::{Capacity, Diagnostic};
+use pooldeck_model::{Capacity, Diagnostic, Size};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -96,13 +96,12 @@ struct DesiredJson {
     gpus: Option<u32>,
 }
 
-impl From<Capacity> for DesiredJson {
-    fn from(desired: Capacity) -> Self {
-        let (cores, memory) = desired.constraints();
+impl From<Size> for DesiredJson {
+    fn from(desired: Size) -> Self {
         Self {
-            cores,
-            memory_bytes: memory.map(|memory| memory.0),
-            gpus: (desired.gpus > 0).then_some(desired.gpus),
+            cores: desired.cores,
+            memory_bytes: desired.memory.map(|memory| memory.0),
+            gpus: desired.gpus,
         }
     }
 }

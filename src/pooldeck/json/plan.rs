@@ -73,7 +73,7 @@ impl From<&Plan> for PlanJson {
         let capacity = CapacityChangeJson {
             before: summary.before.into(),
             after: summary.after.into(),
-            desired: summary.desired.into(),
+            desired: pooldeck_model::Size::from(summary.desired).into(),
         };
         let quorum = QuorumJson {
             before: summary.quorum.before.into(),

@@ -159,7 +159,7 @@ pub struct PoolDetailJson {
     summary: PoolJson,
     /// The size that an operator has asked for, with installed memory.
     desired: DesiredJson,
-    /// `desired` with autoscaling, loans and schedules applied. A schedule's `fit` may need more.
+    /// `desired` with autoscaling and schedules applied. A schedule's `fit` may need more.
     target: DesiredJson,
     /// What makes `target` differ from `desired`, in the order in which it is applied.
     target_reasons: Vec<SizeReason>,
@@ -232,8 +232,8 @@ impl PoolDetailJson {
         Self {
             summary: row.into(),
             desired: pool.desired.into(),
-            target: Target::of(&status.snapshot.fleet, pool, now).size.into(),
-            target_reasons: target::reasons(&status.snapshot.fleet, pool, now),
+            target: Target::of(pool, now).size.into(),
+            target_reasons: target::reasons(pool, now),
             version: pool.version.clone(),
             pod_cidr: pool.pod_cidr.to_string(),
             service_cidr: pool.service_cidr.to_string(),

@@ -178,7 +178,7 @@ fn pool(
 
     let mut pool = Pool {
         name,
-        desired: Capacity::default(),
+        desired: pooldeck_model::Size::default(),
         control_planes: 1,
         endpoint: pooldeck_model::Endpoint::Hosts,
         adopted: false,
@@ -198,9 +198,7 @@ fn pool(
         scheduling: PoolScheduling::default(),
         usage_label: None,
         schedules: BTreeMap::new(),
-        resized_by_schedule: false,
-        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
-        loans: BTreeMap::new(),
+        adjustment: None,
         security: pooldeck_model::pool::security::PoolSecurity {
             is_unverified: false,
             has_default_flags: true,
@@ -213,7 +211,7 @@ fn pool(
 
     // The desired size is the actual one, rounded down to whole GiB.
     let capacity = pool.installed_capacity();
-    pool.desired = Capacity::new(capacity.cores, Bytes(capacity.memory.0 >> 30 << 30));
+    pool.desired = Capacity::new(capacity.cores, Bytes(capacity.memory.0 >> 30 << 30)).into();
     pool
 }
 

@@ -80,7 +80,7 @@ impl Group {
     pub const fn summary(self) -> &'static str {
         match self {
             Self::Node => "actions on the selected server",
-            Self::Size => "schedules, control planes, loans",
+            Self::Size => "schedules, control planes, moves",
             Self::Inspect => "usage, pods, logs, what if",
             Self::Access => "issue and revoke kubeconfigs",
             Self::Maintain => "upgrade, patch, reboot, certificates",
@@ -456,7 +456,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     actions.extend(Group::Maintain.of(patch(ctx, name.as_str(), &reboot)));
 
     actions.extend(Group::Backups.of(test_backup(ctx, pool)));
-    actions.extend(Group::Size.of(lend_workers(ctx, name)));
+    actions.extend(Group::Size.of(move_workers(ctx, name)));
     actions.extend(Group::Inspect.of(inspect_pool(name)));
     actions.push(crate::logs::action(name).group(Group::Troubleshoot));
     actions.extend(Group::Access.of(access::actions(ctx, name)));
@@ -475,13 +475,13 @@ fn test_backup(ctx: &Context, pool: &Pool) -> Option<Action> {
     forms::action(ctx, &catalog::TEST_BACKUP, &fixed)
 }
 
-/// Returns the form that lends workers, if there is another pool.
-fn lend_workers(ctx: &Context, name: &PoolName) -> Option<Action> {
+/// Returns the form that moves workers, if there is another pool.
+fn move_workers(ctx: &Context, name: &PoolName) -> Option<Action> {
     if ctx.status.pools.len() < 2 {
         return None;
     }
 
-    let label = format!("Lend workers of {name} until a date");
+    let label = format!("Move workers of {name} to another pool");
     forms::named(ctx, label, "server move", &[("pool", name.to_string())])
 }
 
@@ -555,12 +555,6 @@ fn for_servers(
     // These take any number of members of one pool.
     if let Some(pool) = pool {
         let names: Vec<_> = list.iter().map(ServerName::as_str).collect();
-        let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
-        if status.pools.len() > 1 && rows.iter().all(|row| row.role == Some(Role::Worker)) {
-            let label = format!("Lend {subject} until a date");
-            actions.extend(Group::Size.of(forms::named(ctx, label, "server move", &fixed)));
-        }
-
         let reboot = suggest!(
             "pool reboot",
             "{pool} --update-os --server {}",
@@ -569,6 +563,7 @@ fn for_servers(
         upkeep.extend(patch(ctx, &subject, &reboot));
 
         let label = format!("Reboot {subject}");
+        let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
         upkeep.extend(forms::named(ctx, label, "pool reboot", &fixed));
     }
 
@@ -681,7 +676,6 @@ fn membership(status: &FleetStatus, rows: &[&ServerRow], pool: Option<&PoolName>
                 Review::new(Move {
                     servers,
                     to: to.clone(),
-                    until: None,
                 }),
             ));
         }

@@ -73,7 +73,7 @@ pub fn action() -> Action {
         });
 
         entries(ctx, &week, text);
-        let entries = text.section("Schedules, loans and maintenance");
+        let entries = text.section("Schedules and maintenance");
         vec![chart, entries, usage]
     });
 
@@ -182,7 +182,7 @@ fn chart_row(
             Span::styled("!", theme.down)
         } else if kinds.contains(&EntryKind::Maintenance) {
             Span::styled("m", theme.health(Health::Maintenance))
-        } else if kinds.contains(&EntryKind::Schedule) || kinds.contains(&EntryKind::Loan) {
+        } else if kinds.contains(&EntryKind::Schedule) {
             Span::styled(bar, theme.accent)
         } else {
             Span::styled(bar, theme.dim)

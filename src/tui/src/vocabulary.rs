@@ -19,7 +19,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("boot poweron wake", &["start", "power on"]),
     ("restart", &["reboot", "power cycle"]),
     ("scale grow shrink expand", &["resize"]),
-    ("borrow loan", &["lend"]),
+    ("borrow lend loan", &["move"]),
     ("users students class", &["fit pods"]),
     ("delete", &["destroy", "remove"]),
     ("create add", &["new pool"]),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pooldeck_model::cluster::replacement::{ReplacementFinding, ReplacementProblem};
 use pooldeck_planner::{
     ops::{Plan, Request},
-    plan::{Confirmation, compare::regressions, pods::risk::removal_risks, scheduler::Cluster},
+    plan::{Confirmation, PlanContext, compare::regressions, pods::risk::RemovalCosts},
 };
 use serde_json::{Value, json};
 
@@ -143,8 +143,15 @@ fn job_without_retries_fails_and_its_server_ranks_last() {
     ];
     let request = remove(&["s03"]);
     let is_s03_riskier = |fixture: &TestFleet| {
-        let risks = removal_risks(&Cluster::new(&fixture.observed.pools["web"], &[]));
-        risks["s03"] > risks["s02"]
+        let context = PlanContext {
+            fleet: &fixture.fleet,
+            observed: &fixture.observed,
+            now: super::fixtures::now(),
+            site: &fixture.site,
+            simulates_drains: true,
+        };
+        let costs = RemovalCosts::of(&context, &fixture.fleet.pools["web"]);
+        costs.of_node("s03").harm() > costs.of_node("s02").harm()
     };
 
     let retried = with_problem(&pods, "train", retries(1));

@@ -276,9 +276,9 @@ fn confirmation_does_not_cover_another_unschedulable_workload() {
 fn shrink_prefers_safety_to_the_closest_size() {
     let mut fixture = web(&objects("pinned-by-node-name"));
     let pool = fixture.fleet.pools.get_mut("web").unwrap();
-    pool.members.get_mut("s03").unwrap().capacity.cores = 12;
+    pool.members.get_mut("s03").unwrap().capacity.cores = 10;
     let plan = fixture
-        .plan(&Request::Resize(resize("web", "-12", "-32GiB")))
+        .plan(&Request::Resize(resize("web", "-10", "-32GiB")))
         .unwrap();
     assert_eq!(plan.policy.leaving, [name("s02")].into());
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Properties of schedules and loans on random fleets. The captain's scanner makes the decisions, and the
+//! Properties of resizes and schedules on random fleets. The captain's scanner makes the decisions, and the
 //! real plans and runs update the pools.
 
 use std::collections::BTreeMap;
@@ -6,24 +6,33 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_captain::services::automation::Scanner;
 use pooldeck_model::{
-    AutomationMode, Bytes, Capacity, Pool, Role, ServerName,
+    AutomationMode, Bytes, Capacity, Pool, Role, ServerName, SizeChange,
     cluster::{
         control_plane::Inspection,
         scheduling::{PodTemplate, Workload},
     },
-    pool::{schedule::Schedule, target::Target},
+    pool::{
+        schedule::Schedule,
+        target::{ResizeCause, Target},
+    },
 };
 use pooldeck_planner::{
-    ops::{self, Move, Replace, Request},
+    ops::{self, Replace, Request, Resize},
     plan::{PlanContext, lint::lint, sizing::forecast::Forecast},
 };
-use pooldeck_state::store::{decision::DecisionState, memory::MemoryStore, snapshot::Snapshot};
+use pooldeck_state::{
+    run::{EventKind, RollbackCause},
+    store::{decision::DecisionState, memory::MemoryStore, snapshot::Snapshot},
+};
 use proptest::{collection::vec, prelude::*, sample::Index};
 
-use super::driver::RunDriver;
+use super::driver::{Membership, Next, RunDriver};
 use crate::plan::fixtures::{self, TestFleet, TestServer, fleet_of, server};
 
 const POOLS: [&str; 3] = ["batch", "lab", "web"];
+
+/// More events than any run has.
+const NEVER: usize = usize::MAX;
 
 /// The cores, usable MiB and GPUs of servers with 32 to 256 GiB installed.
 const MODELS: [(u32, u64, u32); 5] = [
@@ -34,6 +43,8 @@ const MODELS: [(u32, u64, u32); 5] = [
     (32, 128_512, 4),
 ];
 
+const LARGEST_WORKER: u32 = 32;
+
 /// Something that an operator does to one pool.
 #[derive(Debug, Clone)]
 enum Action {
@@ -42,8 +53,19 @@ enum Action {
     MinGpus,
     Fit(u32),
     MaxCores(u32),
-    Lend { worker: Index, to: usize },
-    Replace { worker: Index, keep_node: bool },
+    /// Sets the total of cores. The run is cancelled after this many events, if it lasts that long.
+    Resize {
+        cores: u32,
+        cancel_after: usize,
+    },
+    /// Cancels the captain's next run, and then makes the same change by hand.
+    Intervene {
+        cancel_after: usize,
+    },
+    Replace {
+        worker: Index,
+        keep_node: bool,
+    },
     Wait,
 }
 
@@ -57,7 +79,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Action::MinGpus),
         1 => (30_u32..120).prop_map(Action::Fit),
         3 => (16_u32..64).prop_map(Action::MaxCores),
-        4 => (any::<Index>(), 0..POOLS.len()).prop_map(|(worker, to)| Action::Lend { worker, to }),
+        3 => (16_u32..130).prop_map(|cores| Action::Resize { cores, cancel_after: NEVER }),
+        2 => (16_u32..130, 0_usize..60).prop_map(|(cores, cancel_after)| Action::Resize { cores, cancel_after }),
+        2 => (0_usize..40).prop_map(|cancel_after| Action::Intervene { cancel_after }),
         3 => any::<(Index, bool)>().prop_map(|(worker, keep_node)| Action::Replace { worker, keep_node }),
         1 => Just(Action::Wait),
     ];
@@ -94,6 +118,8 @@ fn worker(number: usize, (model, deviation): (usize, u64)) -> TestServer {
 struct World {
     state: TestFleet,
     now: Timestamp,
+    /// The cores that the operator last asked for, by pool.
+    totals: BTreeMap<&'static str, u32>,
 }
 
 impl World {
@@ -122,7 +148,9 @@ impl World {
             settings.auto_heal = AutomationMode::Off;
         }
 
+        let totals = POOLS.map(|name| (name, state.fleet.pools[name].capacity().cores));
         let mut world = Self {
+            totals: totals.into(),
             state,
             now: fixtures::now(),
         };
@@ -170,35 +198,57 @@ impl World {
         }
     }
 
-    /// Executes all runs of `request`. Returns false if the planner rejects it.
+    /// Executes `request`. Returns false if the planner rejects it, or if it changes nothing.
     fn execute(&mut self, request: &Request) -> bool {
+        self.execute_until(request, NEVER)
+    }
+
+    /// Like [`Self::execute`], but cancels the run after a number of events. Returns whether it is complete.
+    fn execute_until(&mut self, request: &Request, cancel_after: usize) -> bool {
         let TestFleet {
             fleet,
             observed,
             site,
         } = &self.state;
-        let Ok(first) = ops::plan(fleet, observed, request, self.now, site) else {
+        let Ok(mut plan) = ops::plan(fleet, observed, request, self.now, site) else {
             return false;
         };
-        assert_eq!(lint(&first), [""; 0], "{request}");
+        assert_eq!(lint(&plan), [""; 0], "{request}");
+        if plan.is_empty() {
+            return false;
+        }
 
-        for plan in std::iter::successors(Some(&first), |plan| plan.next.as_deref()) {
-            let mut driver = RunDriver::new(plan.clone());
-            driver.run_to_end(&[]);
-            let mut pool = plan.pool.clone().unwrap();
-            let departed = plan.policy.leaving.iter().collect();
-            driver
-                .run
-                .update_pool(&self.state.fleet, &mut pool, &departed);
-
-            self.state = self.state.clone().apply(plan);
-            self.state.fleet.pools.insert(pool.name.clone(), pool);
-            if let Some((server, record)) = driver.run.quarantine() {
-                self.state.fleet.quarantined.insert(server.clone(), record);
+        let mut driver = RunDriver::new(plan.clone());
+        while driver.run.is_open() && driver.events.len() < cancel_after {
+            match driver.options().swap_remove(0) {
+                Next::Events(events) => driver.record(events),
+                Next::Wait(until) => driver.now = until,
             }
         }
+        if driver.run.is_open() {
+            driver.record(vec![EventKind::RollingBack {
+                by: "ops1".to_owned(),
+                cause: RollbackCause::Cancel,
+            }]);
+        }
+        driver.run_to_end(&[]);
+
+        let mut pool = plan.pool.clone().unwrap();
+        let memberships = driver.memberships.iter();
+        let departed = memberships.filter(|(_, membership)| **membership != Membership::Member);
+        let departed = departed.map(|(name, _)| name).collect();
+        driver
+            .run
+            .update_pool(&self.state.fleet, &mut pool, &departed);
+
+        plan.pool = Some(pool);
+        plan.policy.leaving.clear();
+        self.state = self.state.clone().apply(&plan);
+        if let Some((server, record)) = driver.run.quarantine() {
+            self.state.fleet.quarantined.insert(server.clone(), record);
+        }
         self.observe();
-        true
+        driver.run.is_complete()
     }
 
     /// Returns the first run that a newly started captain would submit.
@@ -242,10 +292,6 @@ impl World {
     /// Performs a step, unless pooldeck refuses it.
     fn perform(&mut self, (action, pool, delay, hours): &Step) {
         let mut pool = self.state.fleet.pools[POOLS[*pool]].clone();
-        let workers: Vec<_> = pool
-            .with_role(Role::Worker)
-            .map(|(name, _)| name.clone())
-            .collect();
         let from = self.now + SignedDuration::from_hours(*delay);
         let until = Some(from + SignedDuration::from_hours(*hours));
         let mut schedule = Schedule {
@@ -265,15 +311,11 @@ impl World {
             Action::Replace { worker, keep_node } => {
                 return self.replace(&pool, *worker, *keep_node);
             }
-            Action::Lend { worker, to } => {
-                let request = Move::one(
-                    worker.get(&workers).clone(),
-                    pool.name,
-                    fixtures::pool(POOLS[*to]),
-                );
-                self.execute(&Move { until, ..request }.into());
-                return;
-            }
+            Action::Resize {
+                cores,
+                cancel_after,
+            } => return self.resize(&pool, *cores, *cancel_after),
+            Action::Intervene { cancel_after } => return self.intervene(*cancel_after),
         }
 
         let name = format!("number-{}", pool.schedules.len());
@@ -283,12 +325,43 @@ impl World {
         }
     }
 
-    /// Replaces a worker, and a borrowed one if the pool has any. Auto-heal keeps the Node at first.
-    fn replace(&mut self, pool: &Pool, worker: Index, keep_node: bool) {
-        let mut workers: Vec<_> = pool.loans.keys().collect();
-        if workers.is_empty() {
-            workers.extend(pool.with_role(Role::Worker).map(|(name, _)| name));
+    /// Requests a total of cores, and updates [`Self::totals`].
+    fn resize(&mut self, pool: &Pool, cores: u32, cancel_after: usize) {
+        let request = Resize {
+            cores: Some(SizeChange::To(cores)),
+            shrink: true,
+            ..Resize::unchanged(pool.name.clone())
+        };
+        let is_complete = self.execute_until(&request.into(), cancel_after);
+
+        let after = &self.state.fleet.pools[&pool.name];
+        let total = self.totals.get_mut(pool.name.as_str()).unwrap();
+        if is_complete {
+            *total = cores;
+        } else if after.members != pool.members {
+            // A run that was cancelled halfway leaves a size between the two.
+            let reached = after.desired.cores.unwrap();
+            assert!((cores.min(*total)..=cores.max(*total)).contains(&reached));
+            *total = reached;
         }
+    }
+
+    /// Lets an hour pass, cancels the run that the captain then starts, and accepts its next proposal.
+    fn intervene(&mut self, cancel_after: usize) {
+        self.now += SignedDuration::from_hours(1);
+        self.observe();
+        if let Some(request) = self.decide() {
+            self.execute_until(&request, cancel_after);
+        }
+        if let Some(Request::Resize(proposal)) = self.decide() {
+            let cause = ResizeCause::Operator;
+            assert!(self.execute(&Resize { cause, ..proposal }.into()));
+        }
+    }
+
+    /// Replaces a worker. Auto-heal keeps the Node at first.
+    fn replace(&mut self, pool: &Pool, worker: Index, keep_node: bool) {
+        let workers: Vec<_> = pool.with_role(Role::Worker).map(|(name, _)| name).collect();
 
         let request = Replace::new(pool.name.clone(), (*worker.get(&workers)).clone());
         let first = Replace {
@@ -366,37 +439,6 @@ fn schedule_prefers_two_small_spares_to_one_that_is_far_too_large() {
     assert_eq!(cores, [8; 5]);
 }
 
-#[test]
-fn scheduled_worker_that_is_on_loan_when_the_schedule_ends_leaves_after_its_return() {
-    // The pools have 16-core workers, so none of them can leave in place of the 8-core spare.
-    let mut servers = vec![(1, 0); 9];
-    servers.push((0, 0));
-    servers.push((0, 0));
-    let mut world = World::new(&Layout {
-        servers,
-        reserve: 0,
-        priorities: [false; 3],
-    });
-    world.perform(&(Action::MinCores(56), 2, 0, 1));
-    world.settle();
-
-    let loan = Move {
-        until: Some(world.now + SignedDuration::from_hours(3)),
-        ..Move::one(
-            fixtures::name("s19"),
-            fixtures::pool("web"),
-            fixtures::pool("lab"),
-        )
-    };
-    assert!(world.execute(&loan.into()));
-    world.settle();
-    for _ in 0..4 {
-        world.advance_one_hour();
-    }
-
-    assert_eq!(world.state.fleet.pools["web"].capacity().cores, 48);
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -428,36 +470,37 @@ proptest! {
     }
 
     #[test]
-    fn pools_return_to_the_operators_size(layout in layouts(), steps in steps()) {
+    fn pools_end_within_one_worker_of_the_last_total(layout in layouts(), steps in steps()) {
         let mut world = World::new(&layout);
         // With enough spares of every model, nothing excuses a pool that stays short.
         for number in 40..100 {
             world.state.add(worker(number, (number % MODELS.len(), 0)));
         }
-        let desired = |world: &World| world.pools().map(|pool| pool.desired).collect::<Vec<_>>();
-        let before = desired(&world);
+        for pool in world.state.fleet.pools.values_mut() {
+            pool.desired.memory = None;
+        }
 
         for step in &steps {
             world.perform(step);
             world.settle();
-            prop_assert_eq!(&desired(&world), &before);
+            for pool in world.pools() {
+                let expected = format!("{} cores, any memory", world.totals[pool.name.as_str()]);
+                prop_assert_eq!(pool.desired.to_string(), expected);
+            }
         }
         for _ in 0..7 {
             world.advance_one_hour();
         }
 
-        for (pool, size) in world.pools().zip(before) {
-            prop_assert_eq!(Target::of(&world.state.fleet, pool, world.now).size, size);
+        for pool in world.pools() {
+            let (total, cores) = (world.totals[pool.name.as_str()], pool.capacity().cores);
+            prop_assert_eq!(Target::of(pool, world.now).size, pool.desired);
             prop_assert!(!pool.follows_calendar(world.now), "{:?}", pool);
-            prop_assert!(pool.installed_capacity().covers(size), "{:?}", pool);
 
-            // Only a replacement that is larger than its predecessor may leave a worker to spare.
-            if !steps.iter().any(|(action, ..)| matches!(action, Action::Replace { .. })) {
-                for (name, worker) in pool.with_role(Role::Worker) {
-                    let rest = pool.installed_capacity().saturating_sub(worker.installed_capacity());
-                    prop_assert!(!rest.covers(size), "{} does not need {}", pool.name, name);
-                }
-            }
+            // Each replacement that is larger than its predecessor adds to the surplus.
+            let replacements = steps.iter().filter(|(action, ..)| matches!(action, Action::Replace { .. }));
+            let allowed = LARGEST_WORKER * u32::try_from(1 + replacements.count()).unwrap();
+            prop_assert!((total..total + allowed).contains(&cores), "{} has {} of {} cores", pool.name, cores, total);
         }
     }
 }

@@ -105,7 +105,7 @@ fn rejects_older_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("older pooldeck (store format 3, expected 23)")
+            reason.contains("older pooldeck (store format 3, expected 24)")
                 && reason.contains("recover --from-servers"),
             "{reason}"
         );
@@ -124,7 +124,7 @@ fn rejects_newer_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("newer pooldeck (store format 99, expected 23)"),
+            reason.contains("newer pooldeck (store format 99, expected 24)"),
             "{reason}"
         );
     }

@@ -86,7 +86,7 @@ pub enum Invariant {
     NoSecret,
     /// A captain exits only when it is killed or fenced.
     NoUnexpectedExit,
-    /// An automatic run starts only in `auto` mode or for a schedule or loan, and without an emergency stop.
+    /// An automatic run starts only in `auto` mode or for a schedule, and without an emergency stop.
     /// Auto-heal stays
     /// within `max_repairs_per_hour`. Autoscale stays within the pool's minimum and maximum,
     /// leaves `reserve_spares` free and evicts no pod that would lose data.
@@ -784,23 +784,7 @@ impl InvariantChecker {
             pool.desired == plan.policy.desired_before,
             "changes the desired size",
         );
-        let (scheduled, is_continued) = (
-            pool.limits_at(now),
-            view.snapshot
-                .runs
-                .values()
-                .any(|earlier| earlier.next == Some(run.id())),
-        );
-        if is_continued || matches!(plan.request, Request::Move(_)) {
-            limit(
-                plan.policy
-                    .leaving
-                    .iter()
-                    .all(|name| pool.loans.get(name).is_some_and(|loan| loan.until <= now)),
-                "the loan has not ended",
-            );
-            return limit(plan.summary.pods.losing().next().is_none(), "loses data");
-        }
+        let scheduled = pool.limits_at(now);
         limit(
             settings.autoscale == AutomationMode::Auto || pool.follows_calendar(now),
             "wrong mode",

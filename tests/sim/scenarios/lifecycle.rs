@@ -140,7 +140,7 @@ async fn aborted_resize_restores_desired_size() {
     let grown = site.start(resize("batch", "+4")).await;
     assert_eq!(site.wait_for_outcome(grown).await, Outcome::Succeeded);
     let desired = site.pool("batch").unwrap().desired;
-    assert_eq!(desired.cores, before.capacity().cores + 4);
+    assert_eq!(desired.cores, Some(before.capacity().cores + 4));
     captain.abort();
 }
 

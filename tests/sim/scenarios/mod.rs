@@ -48,6 +48,7 @@ mod schedules;
 mod shutdown;
 mod shutdown_pods;
 mod simulator;
+mod size_scripts;
 mod skipped_members;
 mod slow_nodes;
 mod sources;

@@ -309,7 +309,7 @@ async fn cancelled_run_keeps_the_size_that_was_set_meanwhile() {
     let _captain = site.captain();
     let run = held_reboot(&site, &workers).await;
     let mut pool = site.pool("web").unwrap();
-    pool.desired.cores -= 1;
+    pool.desired.cores = pool.desired.cores.map(|cores| cores - 1);
     site.write(pooldeck_state::store::record::key::pool(&pool.name), &pool);
     site.submit(CommandKind::Cancel(run)).await;
     site.wait_for_outcome(run).await;

@@ -56,7 +56,7 @@ fn is_in_order(site: &TestSite, broken: &ServerName) -> bool {
         .values()
         .filter(|run| run.is_open())
         .all(Run::needs_operator)
-        && pool.installed_capacity().covers(pool.base_size())
+        && pool.base_size().is_met_by(pool.installed_capacity())
         && others.all(|name| {
             cluster
                 .nodes

@@ -348,23 +348,17 @@ async fn second_run_of_a_move_obeys_a_quota_that_was_lowered_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loan_within_a_scope_above_its_quota_starts_and_returns() {
+async fn move_within_a_scope_above_its_quota_succeeds() {
     let site = site_without_reserve(&[("shop-a", 2), ("shop-b", 1)], 0);
     site.captain();
     set_quota(&site, "team", 32).await;
     let server = site.workers("shop-a").remove(0);
-    let fields = [
-        ("servers", server.as_str()),
-        ("to", "shop-b"),
-        ("until", "15m"),
-    ];
+    let fields = [("servers", server.as_str()), ("to", "shop-b")];
 
     succeed(&site, site.request("server move", &fields)).await;
-    for pool in ["shop-b", "shop-a"] {
-        site.wait_until("the worker has moved", |snapshot| {
-            let is_idle = snapshot.fleet.busy.is_empty();
-            (is_idle && snapshot.fleet.pool_of(&server)?.name.as_str() == pool).then_some(())
-        })
-        .await;
-    }
+    site.wait_until("the worker has moved", |snapshot| {
+        let is_idle = snapshot.fleet.busy.is_empty();
+        (is_idle && snapshot.fleet.pool_of(&server)?.name.as_str() == "shop-b").then_some(())
+    })
+    .await;
 }

@@ -544,7 +544,7 @@ async fn forged_backup_cannot_hold_servers_of_another_pool() {
             pool: web.name.clone(),
             run: RunId(1),
             since: site.sim.clock.now(),
-            missing: web.desired,
+            missing: web.desired.minimum(),
         };
         file.state.quarantined.insert(name, quarantine);
     }
@@ -613,7 +613,7 @@ async fn adopted_pool_is_recovered_with_its_endpoint_and_automation_off() {
     let (_, recovery) = recover_store(&site).await;
     expected.generation = recovery.revision;
     // Without a backup, the desired capacity is that of the three workers.
-    expected.desired = Capacity::new(48, Bytes::gib(192));
+    expected.desired = Capacity::new(48, Bytes::gib(192)).into();
     expected.security = pooldeck_model::pool::security::PoolSecurity::UNKNOWN;
     assert_eq!(site.pool("legacy"), Some(expected));
     assert!(recovery.cleanups.is_empty() && recovery.conflicts.is_empty());

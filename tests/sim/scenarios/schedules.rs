@@ -1,23 +1,20 @@
-//! Schedules, loans and sizing by pods. Every worker has 16 cores, and the clock starts on a Monday at 09:00 UTC.
+//! Schedules, moves and sizing by pods. Every worker has 16 cores, and the clock starts on a Monday at 09:00 UTC.
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Automation::{Autoscale, Loan, Schedule},
-    AutomationMode, Bytes, Capacity, Diagnostic, Pool,
+    Automation::{Autoscale, Schedule},
+    AutomationMode, Bytes, Capacity, Diagnostic,
     auth::token::{Token, TokenRole},
 };
-use pooldeck_planner::ops::Replace;
 use pooldeck_sim::cluster::PodController;
 use pooldeck_state::{
     commands::{self, Intent},
-    run::Run,
-    status::{AlertKind, AlertTarget, FleetStatus, capacity::CapacityWeek, details},
+    status::{FleetStatus, capacity::CapacityWeek, details},
     store::{
         command::CommandKind,
         decision::DecisionState::{Blocked, Idle},
-        replica::Entry,
     },
 };
 
@@ -174,7 +171,8 @@ async fn two_workers_change_pool_once_per_boundary_across_daylight_saving_and_cr
             .fleet
             .pools
             .values()
-            .all(|pool| !pool.resized_by_schedule && pool.desired.cores == pool.capacity().cores)
+            .all(|pool| !pool.is_resized_by_schedule()
+                && pool.desired.cores == Some(pool.capacity().cores))
     );
     site.assert_consistent();
 }
@@ -389,7 +387,7 @@ async fn promised_pods_run_after_the_failure_that_they_must_survive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn workers_of_two_pools_are_offered_lent_and_returned_while_the_captain_crashes() {
+async fn workers_of_two_pools_are_offered_and_moved_while_the_captain_crashes() {
     let site = TestSite::uniform(&[("web", 1), ("batch", 2), ("lab", 2), ("busy", 2)], 0);
     site.sim
         .deploy("busy", "ml/train", 2, None, (10_000, Bytes::gib(1)));
@@ -411,44 +409,37 @@ async fn workers_of_two_pools_are_offered_lent_and_returned_while_the_captain_cr
             .unwrap_err();
     assert_eq!(scoped.cause, None);
 
-    let mut loan = pooldeck_client::suggest_move(&snapshot, &request, now).unwrap();
-    loan.until = Some(now + SignedDuration::from_mins(15));
-    let before = snapshot.fleet.pools;
+    // The other pools can spare only two of the three workers.
+    assert_eq!(
+        pooldeck_client::suggest_move(&snapshot, &request, now),
+        None
+    );
+    let offer = pooldeck_client::suggest_move(&snapshot, &resize("web", "+32"), now).unwrap();
     site.crash_every(13);
-    site.start(loan.into()).await;
+    site.start(offer.into()).await;
     await_sizes(&site, [3, 1]).await;
-    assert_eq!(site.pool("web").unwrap().loans.len(), 2);
-    await_sizes(&site, [1, 2]).await;
-    for (name, pool) in site.snapshot().fleet.pools {
+    for (name, cores) in [("web", 48), ("batch", 16), ("lab", 16)] {
         assert_eq!(
-            (&pool.members, pool.desired, pool.loans.len()),
-            (&before[&name].members, before[&name].desired, 0)
+            site.pool(name).unwrap().desired.cores,
+            Some(cores),
+            "{name}"
         );
     }
     site.assert_consistent();
 }
 
 #[tokio::test(start_paused = true)]
-async fn worker_is_not_lent_to_a_tenant_that_could_not_return_it() {
+async fn move_to_a_tenant_warns_that_it_is_permanent() {
     let site = two_pools(1, 2);
     create_token(&site, "web", 0);
     site.captain();
     let fields = [
         ("servers", site.workers("batch")[0].to_string()),
         ("to", "web".to_owned()),
-        ("until", "1d".to_owned()),
     ];
     let fields = fields.each_ref().map(|(id, text)| (*id, text.as_str()));
-    let error = site
-        .try_start(&site.request("server move", &fields))
-        .await
-        .unwrap_err();
-    assert!(
-        error.message.contains("batch could not take it back"),
-        "{error}"
-    );
     let plan = site
-        .plan(&site.request("server move", &fields[..2]))
+        .plan(&site.request("server move", &fields))
         .await
         .unwrap();
     assert!(
@@ -471,7 +462,7 @@ async fn manual_change_under_a_maximum_keeps_the_size_to_return_to() {
     let worker = site.workers("batch")[0].to_string();
     let removal = site.request("pool resize", &[("pool", "batch"), ("remove", &worker)]);
     site.expect_success(site.start(removal).await).await;
-    assert_eq!(site.pool("batch").unwrap().desired.cores, 48);
+    assert_eq!(site.pool("batch").unwrap().desired.cores, Some(48));
 }
 
 #[tokio::test(start_paused = true)]
@@ -485,30 +476,6 @@ async fn maximum_does_not_count_a_dead_worker() {
     await_sizes(&site, [3, 3]).await;
     site.idle_for(Duration::from_mins(3)).await;
     assert_eq!(site.automatic_runs(), ["scale down"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn loan_that_cannot_return_does_not_hold_up_a_schedule() {
-    let site = TestSite::uniform(&[("web", 1), ("batch", 2)], 2);
-    site.captain();
-    let lent = site.workers("batch")[0].to_string();
-    let loan = [("servers", &*lent), ("to", "web"), ("until", "09:12")];
-    site.start(site.request("server move", &loan)).await;
-    await_sizes(&site, [2, 1]).await;
-
-    // A size selects neither the borrowed worker nor the pool's last own one.
-    assert!(site.plan(&resize("web", "-16")).await.is_err());
-    let removal = site.request("pool resize", &[("pool", "web"), ("remove", &lent)]);
-    let cautions = site.plan(&removal).await.unwrap().summary.cautions.concat();
-    assert!(cautions.contains("does not return to batch"), "{cautions}");
-
-    let shutdown = site.request("pool shutdown", &[("pool", "batch")]);
-    site.expect_success(site.start(shutdown).await).await;
-    sleep_until(&site, "2026-01-05T09:12:00Z".parse().unwrap()).await;
-    site.expect_decision(Loan, Blocked, "is shut down").await;
-    let class = [("until", "2h"), ("min_cores", "48")];
-    schedule(&site, "web", "class", &class).unwrap();
-    await_sizes(&site, [3, 1]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -587,26 +554,6 @@ async fn kept_size_below_the_autoscaling_minimum_suggests_a_lower_one() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("pool set web --min-cores 16`"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn loan_names_its_destination_and_end_in_the_first_title() {
-    let site = TestSite::uniform(&[("web", 2), ("hub", 1)], 0);
-    site.captain();
-    let worker = site.workers("web")[0].to_string();
-    let fields = [
-        ("servers", worker.as_str()),
-        ("to", "hub"),
-        ("until", "2026-01-09T08:00Z"),
-    ];
-    let plan = site
-        .plan(&site.request("server move", &fields))
-        .await
-        .unwrap();
-    assert_eq!(
-        plan.summary.title,
-        format!("lend {worker} to hub until 2026-01-09 08:00 UTC (1 of 2): leave web")
-    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -691,10 +638,10 @@ async fn pool_keeps_the_servers_that_it_got_first_as_forecast() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loan_during_a_schedule_leaves_both_pools_at_their_sizes() {
+async fn move_during_a_schedule_first_takes_what_the_schedule_added() {
     let site = TestSite::uniform(&[("web", 2), ("batch", 1)], 3);
     site.captain();
-    let lent = site.workers("web")[0].to_string();
+    let moved = site.workers("web")[0].to_string();
     schedule(
         &site,
         "web",
@@ -704,75 +651,21 @@ async fn loan_during_a_schedule_leaves_both_pools_at_their_sizes() {
     .unwrap();
     await_sizes(&site, [3, 1]).await;
 
-    let loan = [("servers", &*lent), ("to", "batch"), ("until", "09:13")];
-    site.start(site.request("server move", &loan)).await;
+    let fields = [("servers", &*moved), ("to", "batch")];
+    site.start(site.request("server move", &fields)).await;
     await_sizes(&site, [3, 2]).await;
     let text = shown(&site, "web");
     for line in [
         "Desired 32 cores",
         "Target 48 cores",
-        "because it lends 1 worker with 16 cores",
         "because schedule class keeps at least 48 cores",
     ] {
         assert!(text.contains(line), "{text}");
     }
-    assert_eq!(forecast_cores(&site), [[48, 32], [48, 16], [32, 16]]);
+    assert_eq!(forecast_cores(&site), [[48, 32], [32, 32]]);
 
-    await_sizes(&site, [3, 1]).await;
-    await_sizes(&site, [2, 1]).await;
-    assert!(!shown(&site, "web").contains("Target"));
-    let runs = site.snapshot().runs;
-    let mut actors: Vec<_> = runs.values().filter_map(Run::automation).collect();
-    actors.dedup();
-    assert_eq!(actors, [Schedule, Loan, Schedule]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn loan_follows_its_worker_through_every_replacement_while_the_captain_crashes() {
-    let site = TestSite::uniform(&[("web", 2), ("batch", 2)], 3);
-    site.configure("batch", |settings| {
-        settings.auto_heal = AutomationMode::Auto;
-        settings.heal_after = SignedDuration::from_secs(30);
-    });
-    site.restarting_captain();
-    site.crash_every(29);
-    let borrowed = || {
-        let mut loans = site.pool("batch").unwrap().loans;
-        assert_eq!(loans.len(), 1);
-        loans.pop_first().unwrap().0
-    };
-
-    let first = site.workers("web")[0].clone();
-    let loan = [
-        ("servers", first.as_str()),
-        ("to", "batch"),
-        ("until", "09:30"),
-    ];
-    site.start(site.request("server move", &loan)).await;
-    await_sizes(&site, [1, 3]).await;
-    assert!(!site.has_alert("web/below-desired"));
-
-    site.sim.break_down(&first);
-    site.expect_runs(&["heal: replace", "heal: release"]).await;
-    let replacement = Replace::new("batch".parse().unwrap(), borrowed());
-    site.expect_success(site.start(replacement.into()).await)
-        .await;
-
-    let third = borrowed();
-    let swap = [
-        ("pool", "batch"),
-        ("remove", third.as_str()),
-        ("cores", "48"),
-    ];
-    site.expect_success(site.start(site.request("pool resize", &swap)).await)
-        .await;
-
-    let last = borrowed();
     await_sizes(&site, [2, 2]).await;
-    assert!(last != third && site.workers("web").contains(&last));
-    for pool in site.snapshot().fleet.pools.values() {
-        assert_eq!((pool.desired.cores, pool.loans.len()), (32, 0));
-    }
+    assert!(!shown(&site, "web").contains("Target"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -791,81 +684,4 @@ async fn preview_for_a_tenant_does_not_name_the_pool_that_it_harms() {
         warnings.contains("another pool is 16 cores short") && !warnings.contains("batch"),
         "{warnings}"
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn lender_is_not_short_for_a_token_that_cannot_see_the_borrower() {
-    let site = two_pools(2, 1);
-    site.captain();
-    let lent = site.workers("web")[0].to_string();
-    let loan = [("servers", &*lent), ("to", "batch"), ("until", "1d")];
-    site.start(site.request("server move", &loan)).await;
-    await_sizes(&site, [1, 2]).await;
-    create_token(&site, "web", 0);
-
-    let snapshot = site.snapshot();
-    let entry = Entry {
-        key: "pool/web".to_owned(),
-        revision: Some(1),
-        value: serde_json::to_string(&snapshot.fleet.pools["web"])
-            .unwrap()
-            .into(),
-    };
-    let visibility = commands::Visibility::new(&snapshot.tokens["team"], &snapshot);
-    let visible = visibility.redact(&entry).unwrap().unwrap();
-
-    let pool: Pool = serde_json::from_str(&visible.value).unwrap();
-    assert_eq!(pool.desired, snapshot.fleet.pools["web"].desired);
-
-    let mut fleet = snapshot.fleet.clone();
-    fleet.pools = [(pool.name.clone(), pool.clone())].into();
-    assert_eq!(pool.own_capacity(&fleet), pool.desired);
-    assert!(pool.has_temporary_size(&fleet));
-}
-
-#[tokio::test(start_paused = true)]
-async fn cancelling_a_loan_warns_that_the_worker_does_not_return() {
-    let site = two_pools(2, 1);
-    site.captain();
-    let lent = site.workers("web")[0].to_string();
-    let loan = [("servers", &*lent), ("to", "batch"), ("until", "1d")];
-    let first = site.start(site.request("server move", &loan)).await;
-    let join = site
-        .wait_until("the worker joins batch", |snapshot| {
-            snapshot.runs.keys().copied().find(|id| *id > first)
-        })
-        .await;
-
-    let preview = commands::preview(
-        &site.snapshot(),
-        &CommandKind::Cancel(join),
-        site.sim.clock.now(),
-    );
-
-    let warnings = preview.unwrap().warnings.concat();
-    assert!(warnings.contains("does not return"), "{warnings}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn lender_is_reported_as_short_after_its_worker_is_removed_from_the_borrower() {
-    let site = two_pools(2, 1);
-    site.captain();
-    let is_short = || {
-        let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
-        status.alerts.iter().any(|alert| {
-            alert.kind == AlertKind::BelowDesired
-                && alert.target == AlertTarget::Pool("web".parse().unwrap())
-        })
-    };
-
-    let lent = site.workers("web")[0].to_string();
-    let loan = [("servers", &*lent), ("to", "batch"), ("until", "1d")];
-    site.start(site.request("server move", &loan)).await;
-    await_sizes(&site, [1, 2]).await;
-    assert!(!is_short());
-
-    let removal = [("pool", "batch"), ("remove", &*lent)];
-    site.start(site.request("pool resize", &removal)).await;
-    await_sizes(&site, [1, 1]).await;
-    assert!(is_short());
 }

@@ -434,11 +434,7 @@ async fn only_the_captain_sets_the_cause_of_a_resize() {
     site.captain();
     let token = shop_token(&site).await;
 
-    for cause in [
-        ResizeCause::Schedule,
-        ResizeCause::Autoscale,
-        ResizeCause::Loan,
-    ] {
+    for cause in [ResizeCause::Schedule, ResizeCause::Autoscale] {
         let request = Resize {
             remove: [site.workers("shop").remove(0)].into(),
             cause,

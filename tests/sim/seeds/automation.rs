@@ -81,19 +81,17 @@ pub async fn provoke(simulation: &Simulation, mut prng: Prng) {
     }
 }
 
-/// Returns when the last schedule or loan ends.
+/// Returns when the last schedule ends.
 fn last_calendar_entry(snapshot: &Snapshot) -> Option<Timestamp> {
     let ends = snapshot.fleet.pools.values().flat_map(|pool| {
-        let schedules = pool
-            .schedules
+        pool.schedules
             .values()
-            .filter_map(|schedule| schedule.until);
-        schedules.chain(pool.loans.values().map(|loan| loan.until))
+            .filter_map(|schedule| schedule.until)
     });
     ends.max()
 }
 
-/// Waits until every schedule and loan has ended, and the captain has had time to react.
+/// Waits until every schedule has ended, and the captain has had time to react.
 pub async fn await_calendar(simulation: &Simulation) {
     let site = &simulation.site;
     if let Some(end) = site.store.with(last_calendar_entry) {
@@ -153,7 +151,7 @@ async fn check_oscillation(simulation: &Simulation) {
 /// Sometimes lets automation continue under a constant load, then turns it off.
 pub async fn settle(simulation: &Simulation, mut prng: Prng) {
     let site = &simulation.site;
-    // The runs that are still open can start a loan or shut a pool down, so check again after them.
+    // The runs that are still open can shut a pool down, so check again after them.
     if prng.chance(25)
         && is_steady(simulation)
         && simulation.wait_until_idle().await

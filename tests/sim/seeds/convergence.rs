@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{Pool, ServerName, pool::target::ResizeCause};
-use pooldeck_planner::ops::{Move, Request};
+use pooldeck_planner::ops::Request;
 use pooldeck_state::{
     run::{Outcome, Run, StepState},
     status::{AlertKind, AlertTarget, FleetStatus},
@@ -96,8 +96,8 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
     let mut runs: Vec<&Run> = snapshot.runs.values().collect();
     runs.retain(|run| run.plan().request.pool() == Some(&pool.name));
     let has_succeeded = |run: &&Run| run.outcome == Some(Outcome::Succeeded);
-    let actual = pool.installed_capacity() + snapshot.fleet.lent_capacity(&pool.name);
-    let desired = pool.base_size_with_borrowed();
+    let actual = pool.installed_capacity();
+    let desired = pool.base_size().minimum();
     let reaches = |percent: u32| {
         actual.cores * 100 >= desired.cores * percent
             && actual.memory.0 * 100 >= desired.memory.0 * u64::from(percent)
@@ -107,7 +107,7 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
     }
 
     // An alert must report more than 5% missing.
-    let may_fall_short = runs.iter().any(|run| may_leave_pool_short(snapshot, run));
+    let may_fall_short = runs.iter().any(|run| may_leave_pool_short(run));
     if may_fall_short {
         let status = FleetStatus::new(snapshot.clone(), simulation.site.sim.clock.now());
         let is_reported = status.alerts.iter().any(|alert| {
@@ -128,7 +128,7 @@ fn missing_capacity(simulation: &Simulation, snapshot: &Snapshot, pool: &Pool) -
 }
 
 /// Returns whether a pool may legitimately be below its desired size after this successful run.
-fn may_leave_pool_short(snapshot: &Snapshot, run: &Run) -> bool {
+fn may_leave_pool_short(run: &Run) -> bool {
     let plan = run.plan();
     match &plan.request {
         // After a schedule, the reserve or a quota can keep the pool from growing again.
@@ -137,32 +137,8 @@ fn may_leave_pool_short(snapshot: &Snapshot, run: &Run) -> bool {
         Request::Replace(_) => plan.pools().any(|pool| !pool.schedules.is_empty()),
         // A pool that is restored after its destruction has no workers.
         Request::Restore(_) => true,
-        // A lent worker becomes a spare if it fails to join, if its borrower is destroyed, or if an
-        // operator removes it from the borrower.
-        Request::Move(request) if plan.next.is_some() => {
-            let next = run.next.and_then(|id| snapshot.runs.get(&id));
-            let has_joined = next.is_some_and(|next| next.outcome == Some(Outcome::Succeeded));
-            !has_joined
-                || !snapshot.fleet.pools.contains_key(&request.to)
-                || snapshot
-                    .runs
-                    .values()
-                    .any(|later| later.id() > run.id() && removes_by_name(later, request))
-        }
         _ => false,
     }
-}
-
-/// Returns whether `run` is a manual `pool resize --remove` that takes one of the servers in `loan`
-/// out of the pool that borrowed it.
-fn removes_by_name(run: &Run, loan: &Move) -> bool {
-    let Request::Resize(resize) = &run.plan().request else {
-        return false;
-    };
-
-    resize.cause == ResizeCause::Operator
-        && resize.pool == loan.to
-        && loan.servers.keys().any(|name| resize.remove.contains(name))
 }
 
 /// Describes the members whose nodes cannot run pods, without a reason that the operator has accepted.

@@ -370,7 +370,6 @@ fn prewarm(draw: &mut Draw<'_>) -> Option<String> {
     Some(format!("{spare} --pool {}", draw.pool()?.name))
 }
 
-/// Moves or lends a worker.
 fn move_worker(draw: &mut Draw<'_>) -> Option<String> {
     let from = draw.pool()?;
     let worker = draw.member_of(&from, Role::Worker)?;
@@ -378,11 +377,7 @@ fn move_worker(draw: &mut Draw<'_>) -> Option<String> {
         let pools = snapshot.fleet.pools.keys();
         pools.filter(|name| **name != from.name).cloned().collect()
     })?;
-
-    if draw.chance(40) {
-        return Some(format!("{worker} --to {to}"));
-    }
-    Some(format!("{worker} --to {to} --until {}", draw.soon()))
+    Some(format!("{worker} --to {to}"))
 }
 
 fn clean(draw: &mut Draw<'_>) -> Option<String> {

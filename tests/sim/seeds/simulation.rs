@@ -374,7 +374,7 @@ async fn recover(simulation: &Simulation, prng: Prng) {
     finish_cleanup(simulation).await;
     features::await_vms(simulation).await;
 
-    // The end of a schedule or a loan may have started another run meanwhile.
+    // The end of a schedule may have started another run meanwhile.
     follow_remedies(simulation).await;
 }
 

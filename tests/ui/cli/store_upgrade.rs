@@ -197,33 +197,41 @@ fn undecodable_record_prevents_the_upgrade() {
 }
 
 #[test]
-fn upgrade_restores_the_desired_sizes_at_every_stage_of_a_loan() {
+fn upgrade_makes_a_loan_permanent_unless_it_is_ending() {
     let upgraded = |stage: &str| {
         let store = Recorded::named(&format!("loan/{stage}"));
-        store.json("store upgrade --yes");
-        Snapshot::read(&store.open()).unwrap()
+        let notes = store.json("store upgrade --yes")["notes"].to_string();
+        (Snapshot::read(&store.open()).unwrap(), notes)
     };
-    // A finished return has already set the memory to what the remaining workers report.
-    let size = |pool: &Pool| (pool.desired.cores, pool.desired.memory.0 >> 30);
-    let before = upgraded("scheduled").fleet.pools;
+    let cores = |pool: &Pool| i64::from(pool.desired.cores.unwrap());
+    let before = upgraded("scheduled").0.fleet.pools;
+    assert!(before["web"].is_resized_by_schedule());
 
-    for stage in [
-        "leaving-lender",
-        "joining-borrower",
-        "lent",
-        "leaving-borrower",
-        "joining-lender",
+    for (stage, moved) in [
+        ("leaving-lender", 24),
+        ("joining-borrower", 24),
+        ("lent", 24),
+        ("leaving-borrower", 0),
+        ("joining-lender", 0),
     ] {
-        let snapshot = upgraded(stage);
+        let (snapshot, notes) = upgraded(stage);
+        assert_eq!(
+            notes.contains("stays in batch"),
+            moved > 0,
+            "{stage}: {notes}"
+        );
+        assert!(snapshot.unreadable_runs.is_empty(), "{stage}");
+
         let open = snapshot.runs.values().filter(|run| run.is_open());
         let planned = open.flat_map(|run| run.plan().pools());
         for pool in snapshot.fleet.pools.values().chain(planned) {
-            assert_eq!(
-                size(pool),
-                size(&before[&pool.name]),
-                "{stage}: {}",
-                pool.name
-            );
+            let expected = match pool.name.as_str() {
+                "web" => -moved,
+                "batch" => moved,
+                _ => 0,
+            };
+            let change = cores(pool) - cores(&before[&pool.name]);
+            assert_eq!(change, expected, "{stage}: {}", pool.name);
         }
     }
 }

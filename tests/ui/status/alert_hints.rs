@@ -9,7 +9,6 @@ use pooldeck_model::{
     },
     health::PoolHealth,
     host::power::PowerAction,
-    pool::loan::Loan,
 };
 use pooldeck_state::{
     run::{Outcome, Pause, PauseCause},
@@ -88,7 +87,7 @@ const FAULTS: [(&str, Fault); 26] = [
         it.inventory.errors = vec!["a.yaml:3:1: a tab".to_owned()];
     }),
     ("lab/below-desired", |it| {
-        it.fleet.pools.get_mut("lab").unwrap().desired.cores = 500;
+        it.fleet.pools.get_mut("lab").unwrap().desired.cores = Some(500);
     }),
     ("lab/api-unreachable", |it| {
         it.observed.pools.get_mut("lab").unwrap().error = Some("no route to s19".to_owned());
@@ -289,21 +288,8 @@ fn server_that_was_just_powered_on_is_given_time_to_boot() {
 }
 
 #[test]
-fn short_pool_is_offered_a_resize_unless_a_loan_is_overdue() {
+fn short_pool_is_offered_a_resize() {
     let mut snapshot = fixture::world().snapshot;
-    snapshot.fleet.pools.get_mut("lab").unwrap().desired.cores = 48;
-    assert!(hint(snapshot.clone(), "lab/below-desired").contains("pool resize lab --cores 48`"));
-
-    let loan = Loan {
-        lender: "lab".parse().unwrap(),
-        until: ago(3600),
-    };
-    snapshot
-        .fleet
-        .pools
-        .get_mut("web")
-        .unwrap()
-        .loans
-        .insert(name("s04"), loan);
-    assert!(hint(snapshot, "lab/below-desired").contains("has not returned"));
+    snapshot.fleet.pools.get_mut("lab").unwrap().desired.cores = Some(48);
+    assert!(hint(snapshot, "lab/below-desired").contains("pool resize lab --cores 48`"));
 }

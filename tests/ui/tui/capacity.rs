@@ -68,28 +68,6 @@ fn page_shows_schedules_shortages_and_usage() {
 }
 
 #[test]
-fn overdue_loan_is_listed() {
-    let status = fixture::changed(|snapshot| {
-        let loan = pooldeck_model::pool::loan::Loan {
-            lender: "lab".parse().unwrap(),
-            until: fixture::ago(60),
-        };
-        snapshot
-            .fleet
-            .pools
-            .get_mut("web")
-            .unwrap()
-            .loans
-            .insert(fixture::name("s05"), loan);
-    });
-    Driver::at("")
-        .choose("Show capacity and schedules")
-        .lacks("overdue")
-        .status(status)
-        .shows("overdue to return s05 to lab");
-}
-
-#[test]
 fn pool_page_says_why_the_pool_has_its_size() {
     let status = fixture::changed(|snapshot| {
         let exam = Schedule {

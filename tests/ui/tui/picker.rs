@@ -277,7 +277,7 @@ fn filter_limits_what_a_size_and_plus_select() {
     Driver::at("jj R + /s01 Enter").shows("1 selected but hidden");
     Driver::at("jj R +200 Down /s28 Enter")
         .shows("not enough")
-        .lacks("borrow");
+        .lacks("first move");
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn verbs_of_the_cli_and_synonyms_find_their_actions() {
         ("grant web", "Issue a kubeconfig for web"),
         ("stop web", "Shut down web"),
         ("stop", "pooldeck stop"),
-        ("loan web", "▶ Lend workers of web"),
+        ("loan web", "▶ Move workers of web"),
         ("ssh s06", "▶ Open a shell on s06"),
         ("renew-certs lab", "▶ pooldeck pool renew-certs lab"),
         ("schedule back web", "▶ Schedule backups of web"),
@@ -48,21 +48,19 @@ fn click_selects_a_tab_or_row_and_a_second_one_opens_it() {
 }
 
 #[test]
-fn loan_is_reviewed_from_the_search() {
+fn move_is_reviewed_from_the_search() {
     Driver::at(":")
-        .key("lend web")
+        .key("move workers web")
         .press("Enter Space Tab")
         .shows("(●) not chosen")
-        .press("Right Right Tab")
-        .key("3d")
-        .press("Enter")
+        .press("Right Right Enter")
         .shows("(1 of 2): leave web");
 }
 
 #[test]
-fn review_of_a_loan_marks_a_production_destination() {
+fn review_of_a_move_marks_a_production_destination() {
     let mut ui = Driver::at(":");
-    ui.key("lend lab")
+    ui.key("move workers lab")
         .press("Enter Space Tab web Enter")
         .shows("to web PROD");
 }
@@ -92,7 +90,7 @@ fn wall_command_and_deadline_hints_name_the_store() {
 #[test]
 fn exact_match_precedes_a_fix_with_the_same_words() {
     let short = super::fixture::changed(|snapshot| {
-        snapshot.fleet.pools.get_mut("web").unwrap().desired.cores = 112;
+        snapshot.fleet.pools.get_mut("web").unwrap().desired.cores = Some(112);
     });
     Driver::on(short, ":")
         .key("resize web")

@@ -14,8 +14,7 @@ use pooldeck_planner::{
         procedures::warm,
         sizing::{
             candidates::{Candidate, Survey},
-            placement,
-            select::CapacityWeights,
+            placement, rank,
         },
     },
 };
@@ -241,11 +240,10 @@ fn choose_spare<'a>(
         .map(|(_, worker)| worker.capacity)
         .max_by_key(|capacity| (capacity.cores, capacity.memory))
         .unwrap_or_default();
-    let weights = CapacityWeights::of(largest);
     let best = cold.iter().min_by_key(|spare| {
         (
             !spare.capacity.covers(largest),
-            weights.distance(spare.capacity, largest),
+            rank::distance(spare.capacity, largest),
         )
     })?;
 

@@ -378,7 +378,10 @@ impl Comparison<'_> {
             accept_less: spec.accept_less == Some(true),
         };
 
-        let differences = vec![Difference::added("pool", desired.format_desired())];
+        let differences = vec![Difference::added(
+            "pool",
+            pooldeck_model::Size::from(desired).to_string(),
+        )];
         self.run(ChangeKind::Create, differences, create);
     }
 
@@ -505,9 +508,9 @@ impl Comparison<'_> {
             return Some("autoscaling manages the size, so `cores` and `memory` are not compared");
         }
 
-        if pool.has_temporary_size(self.fleet) {
+        if pool.is_resized_by_schedule() {
             return Some(
-                "a schedule or a loan has changed the size, so `cores` and `memory` are not compared",
+                "a schedule has changed the size, so `cores` and `memory` are not compared",
             );
         }
         None
@@ -542,7 +545,7 @@ impl Comparison<'_> {
 
         // Whole servers overshoot, so a surplus counts only below the size that was last requested.
         // `Resize` has the same rule.
-        let stored = pool.base_size();
+        let stored = pool.base_size().minimum();
         let reached = stored.min(actual);
         let target = spec.size_or(reached);
         let is_lowered = !target.covers(reached);

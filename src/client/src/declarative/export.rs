@@ -54,11 +54,14 @@ fn remove_nulls(value: &mut Value) {
 }
 
 /// Returns the desired size, lowered to the actual one so that applying it does not grow the pool.
-fn exported_size(pool: &Pool, fleet: &Fleet) -> Capacity {
-    let desired = pool.automatic_size.autoscaled.unwrap_or(pool.desired);
-    if pool.has_temporary_size(fleet) {
-        return desired;
+fn exported_size(pool: &Pool) -> Capacity {
+    if pool.is_resized_by_schedule() {
+        return pool.desired.minimum();
     }
+    let desired = pool
+        .desired
+        .with_amounts_of(pool.base_size().minimum())
+        .minimum();
 
     // A pool can be below its desired size, for example after `--accept-less`.
     let actual = pool.installed_capacity();
@@ -90,7 +93,7 @@ fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
 
 /// Describes one pool, omitting unset values and a number of control planes that a file cannot have.
 fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
-    let size = exported_size(pool, fleet);
+    let size = exported_size(pool);
     let control_planes = u8::try_from(pool.with_role(Role::ControlPlane).count()).ok();
     let schedules: BTreeMap<_, _> = pool
         .schedules

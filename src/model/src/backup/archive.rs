@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Capacity, Cni, Endpoint, FlannelRelease, Member, Pool, PoolName, ServerName, addon::Addons,
+    Cni, Endpoint, FlannelRelease, Member, Pool, PoolName, ServerName, Size, addon::Addons,
     pool::labels::PoolScheduling,
 };
 
@@ -22,7 +22,7 @@ pub struct ArchivedPool {
     pub endpoint: Endpoint,
     pub adopted: bool,
     pub control_planes: u8,
-    pub desired: Capacity,
+    pub desired: Size,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,

@@ -29,16 +29,15 @@ pub enum Automation {
     AutoRenew,
     /// Installs OS updates and reboots.
     AutoPatch,
-    /// Resizes a pool when a schedule starts or ends.
+    /// Resizes a pool when a schedule starts or ends. The alias is in the runs of release 0.2.0.
+    #[serde(alias = "loan")]
     Schedule,
-    /// Returns a borrowed worker.
-    Loan,
 }
 
 impl Automation {
     /// Returns whether it changes a pool's size. Those that do share one decision for each pool.
     pub const fn resizes(self) -> bool {
-        matches!(self, Self::Autoscale | Self::Schedule | Self::Loan)
+        matches!(self, Self::Autoscale | Self::Schedule)
     }
 }
 

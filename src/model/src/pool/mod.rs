@@ -5,7 +5,7 @@
 //!
 //! - How the cluster is built: [`release`], [`repos`], [`overrides`], [`cni`], [`endpoint`] and
 //!   [`security`].
-//! - Which servers it gets, and when: [`labels`], [`fit`], [`schedule`], [`loan`] and [`automation`].
+//! - Which servers it gets, and when: [`labels`], [`fit`], [`size`], [`schedule`] and [`automation`].
 //!   [`target`] derives one size from them.
 //! - When its nodes may be disrupted: [`patching`], [`gate`] and [`window`].
 //!
@@ -18,7 +18,6 @@ pub mod endpoint;
 pub mod fit;
 pub mod gate;
 pub mod labels;
-pub mod loan;
 pub mod overrides;
 pub mod patching;
 pub mod pool_update;
@@ -26,6 +25,7 @@ pub mod release;
 pub mod repos;
 pub mod schedule;
 pub mod security;
+pub mod size;
 pub mod target;
 pub mod window;
 
@@ -45,12 +45,12 @@ use crate::{
         cni::{Cni, FlannelRelease},
         endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
         labels::PoolScheduling,
-        loan::Loan,
         patching::PatchingSettings,
         repos::Repos,
         schedule::Schedule,
         security::PoolSecurity,
-        target::AutomaticSize,
+        size::Size,
+        target::Adjustment,
     },
     units::capacity::{Bytes, Capacity},
 };
@@ -97,12 +97,11 @@ impl fmt::Display for Role {
 
 /// A pool's desired state. Kept in the store; each member's part is also in its claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Pool {
     pub name: PoolName,
-    /// The [`Pool::installed_capacity`] that an operator has asked for. Zero means unconstrained.
-    /// Autoscaling, schedules and loans never change it; see [`target::Target`].
-    pub desired: Capacity,
+    /// The [`Pool::installed_capacity`] that an operator has asked for. Autoscaling and schedules never
+    /// change it; see [`target::Target`].
+    pub desired: Size,
     /// Desired number of control planes. The members can differ after a failed run.
     pub control_planes: u8,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -141,14 +140,9 @@ pub struct Pool {
     pub usage_label: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedules: BTreeMap<ScheduleName, Schedule>,
-    /// Set while a schedule keeps the pool from its base size, to which it returns afterwards.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub resized_by_schedule: bool,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub automatic_size: AutomaticSize,
-    /// The workers that the pool has borrowed until a date.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub loans: BTreeMap<ServerName, Loan>,
+    /// What autoscaling or a schedule has done to the pool's size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adjustment: Option<Adjustment>,
     /// Incremented by every accepted run that affects the pool.
     pub generation: u64,
     pub members: BTreeMap<ServerName, Member>,
@@ -245,15 +239,14 @@ impl Pool {
         self.control_planes.max(rounded_down_to_odd)
     }
 
-    /// Returns whether automation, a schedule, a loan or the renewal of the kubelets' serving
+    /// Returns whether automation, a schedule or the renewal of the kubelets' serving
     /// certificates needs a captain that keeps running.
     pub fn needs_captain(&self) -> bool {
         self.automation.needs_captain()
             || self.patching.auto_patch != AutomationMode::Off
             || self.backups.is_some()
             || !self.schedules.is_empty()
-            || self.resized_by_schedule
-            || !self.loans.is_empty()
+            || self.is_resized_by_schedule()
             || self
                 .addons
                 .values()

@@ -461,10 +461,9 @@ impl Pool {
         }
     }
 
-    /// Returns whether a schedule or a loan may still change the pool's size.
+    /// Returns whether a schedule may still change the pool's size.
     pub fn follows_calendar(&self, now: Timestamp) -> bool {
-        self.resized_by_schedule
-            || !self.loans.is_empty()
+        self.is_resized_by_schedule()
             || self
                 .schedules
                 .values()

@@ -132,19 +132,11 @@ impl Capacity {
         required.cores <= self.cores && required.memory <= self.memory && required.gpus <= self.gpus
     }
 
-    /// Interprets this as a desired size, in which zero means unconstrained (`None`).
+    /// Interprets this as a limit, in which zero means that there is none.
     pub fn constraints(self) -> (Option<u32>, Option<Bytes>) {
         let cores = (self.cores > 0).then_some(self.cores);
         let memory = (self.memory.0 > 0).then_some(self.memory);
         (cores, memory)
-    }
-
-    /// Formats a desired size: `24 cores, any memory`.
-    pub fn format_desired(self) -> String {
-        let (cores, memory) = self.constraints();
-        let cores = cores.map_or_else(|| "any cores".to_owned(), |_| self.cpus());
-        let memory = memory.map_or_else(|| "any memory".to_owned(), |memory| memory.to_string());
-        format!("{cores}, {memory}{}", self.gpu_suffix())
     }
 
     pub fn saturating_sub(self, other: Self) -> Self {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 use pooldeck_model::{
-    AutomationSettings, Capacity, Cni, Diagnostic, Endpoint, ErrorKind, Facts, FlannelRelease,
-    HostPort, Member, Pool, PoolName, Repos, Role, ServerName, ServerState,
+    AutomationSettings, Cni, Diagnostic, Endpoint, ErrorKind, Facts, FlannelRelease, HostPort,
+    Member, Pool, PoolName, Repos, Role, ServerName, ServerState, Size,
     cluster::discovery::{ClusterSettings, DiscoveredCluster, DiscoveredNode},
     hint,
     pool::{endpoint::API_PORT, labels::PoolScheduling, overrides::Overrides, release},
@@ -248,7 +248,7 @@ impl Adopt {
 
         let mut pool = Pool {
             name: self.pool.clone(),
-            desired: Capacity::default(),
+            desired: Size::default(),
             control_planes,
             endpoint: endpoint(settings, source)?,
             adopted: true,
@@ -274,9 +274,7 @@ impl Adopt {
             scheduling: PoolScheduling::default(),
             usage_label: None,
             schedules: BTreeMap::new(),
-            resized_by_schedule: false,
-            automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
-            loans: BTreeMap::new(),
+            adjustment: None,
             security: pooldeck_model::pool::security::PoolSecurity::default(),
             generation: 0,
             members,
@@ -289,7 +287,7 @@ impl Adopt {
             .with_role(Role::ControlPlane)
             .all(|(name, _)| is_untainted(name));
         pool.scheduling.schedule_on_control_planes = runs_workloads;
-        pool.desired = pool.installed_capacity();
+        pool.desired = pool.installed_capacity().into();
 
         let pods = pool.pod_cidr;
         let services = pool.service_cidr;

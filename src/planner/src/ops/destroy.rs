@@ -63,7 +63,6 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     let mut draft = Draft::for_pool(Request::Destroy(request.clone()), pool.clone(), steps);
     draft.policy = policy(pool, request);
     draft.outgoing(&names, |_, _| "pool is destroyed".to_owned());
-    crate::plan::sizing::lending::warn_of_lost_loans(&mut draft, context, |_| true);
     if request.without_drain {
         draft.note_rollback("can be cancelled until the first kubelet is stopped");
     } else {

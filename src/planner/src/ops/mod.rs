@@ -88,6 +88,32 @@ pub fn plan_in(context: &PlanContext<'_>, request: &Request) -> Result<Plan, Pla
     Ok(plan)
 }
 
+/// Like [`plan_in`], for a request whose preview showed these workers as `leaving`.
+///
+/// The best selection changes whenever a pod starts or ends. That alone must not invalidate a preview, so
+/// the same workers leave as long as they still meet the request.
+pub fn plan_again(
+    context: &PlanContext<'_>,
+    request: &Request,
+    leaving: &BTreeSet<ServerName>,
+) -> Result<Plan, PlanError> {
+    let best = plan_in(context, request)?;
+    let Request::Resize(resize) = request else {
+        return Ok(best);
+    };
+    if best.policy.leaving == *leaving || leaving.is_empty() {
+        return Ok(best);
+    }
+
+    let same = resize::resize(context, resize, Some(leaving))
+        .and_then(|draft| plan::complete(draft, context))
+        .ok()
+        .filter(|same| {
+            same.policy.leaving == *leaving && same.policy.joining == best.policy.joining
+        });
+    Ok(same.unwrap_or(best))
+}
+
 /// Implemented by the arguments of each operation.
 pub trait Operation {
     /// Validates the request and builds its steps and summary. Must be deterministic.

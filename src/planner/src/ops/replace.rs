@@ -27,10 +27,11 @@ use crate::plan::{
     context::join_version,
     format,
     pods::{self, PodImpact},
-    procedures::{control_planes::ControlPlaneChange, warm},
+    procedures::control_planes::ControlPlaneChange,
     sizing::{
         candidates::{Candidate, Survey},
-        lending, placement,
+        placement,
+        worker_option::WorkerOption,
         workers::{self, WorkerQuery},
     },
 };
@@ -122,7 +123,6 @@ impl Operation for Replace {
 
         self.describe(&mut draft, pool, &incoming);
         self.compare_with_target(&mut draft, context, pool, &next);
-        lending::warn_of_lost_loans(&mut draft, context, |_| true);
         if !incoming.is_empty() {
             draft.describe_joining(context, &survey, &repos);
         }
@@ -255,7 +255,7 @@ impl Replace {
         pool: &Pool,
         next: &Pool,
     ) {
-        let target = Target::of(context.fleet, pool, context.now).size;
+        let target = Target::of(pool, context.now).size.minimum();
         let replaced = pool.installed_capacity_of([&self.server]);
         let remaining = next.installed_capacity().saturating_sub(replaced);
 
@@ -345,6 +345,15 @@ pub fn sufficient(desired: Capacity) -> Capacity {
     Capacity::new(desired.cores.max(1), memory).with_gpus(desired.gpus)
 }
 
+/// The harm of a replacement that lacks the worker's labels or taints, so that pods may not select it.
+const OTHER_LABELS_HARM: u64 = 10_000;
+
+/// The harm of each replacement, because a pod that fits the worker may not fit a part of its capacity.
+const SPLIT_HARM: u64 = 100;
+
+/// The harm of a replacement in another zone, which pods that spread over zones cannot use.
+const OTHER_ZONE_HARM: u64 = 1;
+
 /// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
 /// settles for the pool's target size. `None` if the spares provide neither. A GPU worker is
 /// replaced only by as many GPUs of the same model.
@@ -364,29 +373,25 @@ pub fn select(
         placement::selector_mismatch(&pool.scheduling, Role::Worker, spare).is_none()
             && placement::has_gpu_model_of(context, worker, spare)
     });
-    let same_labels = allowed.clone().filter(|spare| {
-        server
-            .labels
-            .iter()
-            .all(|(key, value)| spare.server.labels.get(key) == Some(value))
-            && spare.server.taints == server.taints
-    });
-    let same_zone = same_labels
-        .clone()
-        .filter(|spare| spare.server.zone == server.zone);
-
-    // Pods that spread over zones need the same zone, but that is not worth an extra server.
-    let local = choose(pool, missing, same_zone);
-    if local.as_ref().is_some_and(|names| names.len() == 1) {
-        return local;
-    }
-    match (local, choose(pool, missing, same_labels)) {
-        (Some(local), Some(anywhere)) if anywhere.len() < local.len() => return Some(anywhere),
-        (Some(names), _) | (None, Some(names)) => return Some(names),
-        (None, None) => (),
-    }
-
-    if let Some(names) = choose(pool, missing, allowed.clone()) {
+    let options: Vec<_> = allowed
+        .map(|spare| {
+            let mut labels = server.labels.iter();
+            let has_labels = labels.all(|(key, value)| spare.server.labels.get(key) == Some(value))
+                && spare.server.taints == server.taints;
+            let harm = SPLIT_HARM
+                + u64::from(!has_labels) * OTHER_LABELS_HARM
+                + u64::from(spare.server.zone != server.zone) * OTHER_ZONE_HARM;
+            WorkerOption {
+                harm,
+                ..placement::worker_option(context, Some(pool), spare)
+            }
+        })
+        .collect();
+    let choose = |wanted| {
+        let selection = workers::choose(&WorkerQuery::of_spares(sufficient(wanted), &options));
+        selection.ok().map(|selection| selection.names().collect())
+    };
+    if let Some(names) = choose(missing) {
         return Some(names);
     }
 
@@ -394,42 +399,13 @@ pub fn select(
     let working = pool
         .workload_nodes()
         .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
-    let shortfall = Target::of(context.fleet, pool, context.now)
+    let shortfall = Target::of(pool, context.now)
         .size
+        .minimum()
         .saturating_sub(pool.installed_capacity_of(working.map(|(name, _)| name)))
         .with_gpus(missing.gpus);
     if shortfall == Capacity::default() {
         return None;
     }
-    choose(pool, shortfall, allowed)
-}
-
-/// Selects those of `spares` that together are a [`sufficient`] replacement for `desired`.
-fn choose<'s, 'a: 's>(
-    pool: &Pool,
-    desired: Capacity,
-    spares: impl Iterator<Item = &'s Candidate<'a>>,
-) -> Option<BTreeSet<ServerName>> {
-    let desired = sufficient(desired);
-    let suitable: Vec<_> = spares.cloned().collect();
-    let movable: Vec<_> = suitable.iter().map(placement::worker_option).collect();
-
-    let mut selection = workers::choose(&WorkerQuery {
-        desired,
-        shrinks: false,
-        fixed: &[],
-        movable: &movable,
-        accept_less: false,
-        base: Capacity::default(),
-    })
-    .ok()?;
-    warm::prefer(&mut selection, pool, &suitable, &BTreeSet::new(), desired);
-
-    Some(
-        selection
-            .workers
-            .iter()
-            .map(|worker| worker.name.clone())
-            .collect::<BTreeSet<_>>(),
-    )
+    choose(shortfall)
 }

@@ -225,7 +225,7 @@ fn describe(draft: &mut Draft, pool: &Pool, target: &Pool, mut changes: Vec<Mark
     let summary = &mut draft.summary;
     summary.title = format!("set labels and taints of {}: {nodes}", pool.name);
     summary.after = target.capacity();
-    summary.desired = target.desired;
+    summary.desired = target.desired.minimum();
     if target.scheduling != pool.scheduling {
         summary.cautions.push(
             if target.scheduling.schedule_on_control_planes {

@@ -50,36 +50,23 @@ impl Surge {
         let movable: Vec<_> = survey
             .candidates
             .iter()
-            .map(placement::worker_option)
+            .map(|spare| placement::worker_option(context, Some(pool), spare))
             .collect();
 
-        let selection = workers::choose(&WorkerQuery {
-            desired: Capacity::new(
-                largest.cores,
-                Bytes(largest.memory.0 / 100 * REPLACEMENT_MEMORY_PERCENT),
-            )
-            .with_gpus(largest.gpus),
-            shrinks: false,
-            fixed: &[],
-            movable: &movable,
-            accept_less: false,
-            base: Capacity::default(),
-        })
-        .map_err(|_| {
-            PlanError::precondition(
-                format!(
-                    "the spares cannot provide the {} of the largest batch",
-                    format::size(largest)
-                ),
-                "enable another server, lower `--max-unavailable`, or omit `--surge`",
-            )
-        })?;
+        let memory = Bytes(largest.memory.0 / 100 * REPLACEMENT_MEMORY_PERCENT);
+        let desired = Capacity { memory, ..largest };
+        let selection =
+            workers::choose(&WorkerQuery::of_spares(desired, &movable)).map_err(|_| {
+                PlanError::precondition(
+                    format!(
+                        "the spares cannot provide the {} of the largest batch",
+                        format::size(largest)
+                    ),
+                    "enable another server, lower `--max-unavailable`, or omit `--surge`",
+                )
+            })?;
 
-        let spares = selection
-            .workers
-            .iter()
-            .map(|worker| worker.name.clone())
-            .collect::<Vec<_>>();
+        let spares: Vec<_> = selection.names().collect();
         let mut pool = Pool {
             version,
             ..pool.clone()

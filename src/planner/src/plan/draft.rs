@@ -50,7 +50,7 @@ impl<R> Draft<R> {
         let summary = &mut self.summary;
         summary.before = pool.capacity();
         summary.after = pool.capacity();
-        summary.desired = pool.desired;
+        summary.desired = pool.desired.minimum();
 
         let healthy = context.healthy(pool).into();
         summary.quorum = Quorum {
@@ -367,9 +367,7 @@ impl<R> Draft<R> {
             steps: self.steps,
             policy: RunPolicy {
                 desired_before: stored.map(|pool| pool.desired).unwrap_or_default(),
-                automatic_size_before: stored
-                    .map(|pool| pool.automatic_size.clone())
-                    .unwrap_or_default(),
+                adjustment_before: stored.and_then(|pool| pool.adjustment.clone()),
                 ..self.policy
             },
             next: self.next,

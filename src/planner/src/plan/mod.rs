@@ -207,14 +207,6 @@ impl<R: PlanRequest> Plan<R> {
         plans.filter_map(|plan| plan.pool.as_ref())
     }
 
-    /// Returns whether this plan or a successor lends a worker of `pool`.
-    pub fn lends_from(&self, pool: &Pool) -> bool {
-        std::iter::successors(Some(self), |plan| plan.next.as_deref())
-            .flat_map(|plan| &plan.steps)
-            .flat_map(|step| &step.policy.on_success)
-            .any(|change| matches!(change, StateChange::SetLoan(_, loan) if loan.lender == pool.name))
-    }
-
     /// Returns whether this plan, which must be the `next` of another, returns the spares of a surge.
     ///
     /// A surge upgrade ends with a removal, whereas a move ends with an addition.

@@ -11,12 +11,11 @@ use std::{
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use pooldeck_model::{
-    BackupLocation, BackupTarget, Capacity, Endpoint, FlannelRelease, Pool, Repos, RunId,
-    ServerName,
+    BackupLocation, BackupTarget, Endpoint, FlannelRelease, Pool, Repos, RunId, ServerName, Size,
     addon::{AddonName, Chart, InstalledAddon, Manifest},
     host::power::PowerGoal,
     name::ScheduleName,
-    pool::{loan::Loan, schedule::Schedule, target::AutomaticSize},
+    pool::{schedule::Schedule, target::Adjustment},
 };
 use serde::{Deserialize, Serialize};
 
@@ -72,23 +71,16 @@ pub struct RunPolicy {
     /// because probing an unrelated server can add one.
     pub node_networks: Vec<Ipv4Net>,
     /// The pool's desired capacity before the run, restored if the run changes no member.
-    pub desired_before: Capacity,
-    /// The pool's other sizes before the run, restored likewise.
+    pub desired_before: Size,
+    /// The pool's adjustment before the run, restored likewise.
     #[serde(skip_serializing_if = "is_default")]
-    pub automatic_size_before: AutomaticSize,
+    pub adjustment_before: Option<Adjustment>,
     /// Set if the run shuts its servers down or starts them.
     #[serde(skip_serializing_if = "is_default")]
     pub power: Option<PowerGoal>,
     /// The open runs that end as cancelled in the commit that creates this one.
     #[serde(skip_serializing_if = "is_default")]
     pub supersedes: BTreeSet<RunId>,
-}
-
-impl RunPolicy {
-    /// Returns the servers that leave, and one that is replaced but keeps its Node.
-    pub fn replaced_or_leaving(&self) -> BTreeSet<&ServerName> {
-        self.leaving.iter().chain(&self.replaces).collect()
-    }
 }
 
 /// What a cancellation or rollback does once any irreversible step has started.
@@ -289,8 +281,6 @@ pub enum StateChange {
     SetAddon(AddonName, Option<Box<InstalledAddon>>),
     /// Adds or replaces a schedule, relaxed so that the pool's actual size meets it.
     KeepSize(ScheduleName, Box<Schedule>),
-    /// Records that a worker is borrowed.
-    SetLoan(ServerName, Loan),
 }
 
 impl StateChange {
@@ -315,9 +305,6 @@ impl StateChange {
                 let schedule = schedule.relaxed_to(pool.installed_capacity());
                 pool.schedules.insert(name.clone(), schedule);
             }
-            Self::SetLoan(server, loan) => {
-                pool.loans.insert(server.clone(), loan.clone());
-            }
             _ => (),
         }
     }
@@ -326,16 +313,18 @@ impl StateChange {
 /// Sets whether the control planes run workloads. The pool's sizes drop with its capacity, but an
 /// existing shortfall remains.
 fn schedule_on_control_planes(pool: &mut Pool, on: bool) {
-    let temporary = pool.borrowed_capacity()
-        + pool.installed_capacity_of(&pool.automatic_size.added_by_schedule);
+    let temporary = pool.installed_capacity_of(pool.added_by_schedule());
     let before = pool.installed_capacity().saturating_sub(temporary);
     pool.scheduling.schedule_on_control_planes = on;
     let after = pool.installed_capacity().saturating_sub(temporary);
 
-    let lowered = |size: Capacity| size.min(after + size.saturating_sub(before));
-    let automatic = &mut pool.automatic_size;
-    automatic.autoscaled = automatic.autoscaled.map(lowered);
-    automatic.before_schedule = automatic.before_schedule.map(lowered);
+    let lowered = |size: Size| {
+        let minimum = size.minimum();
+        size.with_amounts_of(minimum.min(after + minimum.saturating_sub(before)))
+    };
+    if let Some(adjustment) = &mut pool.adjustment {
+        adjustment.base = lowered(adjustment.base);
+    }
     pool.desired = lowered(pool.desired);
 }
 

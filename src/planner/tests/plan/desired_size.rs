@@ -1,6 +1,5 @@
 //! What each kind of resize writes to a pool's desired size. Every worker has 8 cores and 32 GiB installed.
 
-use jiff::SignedDuration;
 use pooldeck_model::{
     Bytes, Capacity,
     pool::target::{ResizeCause, Target},
@@ -46,20 +45,12 @@ fn by_name(pool: &str, add: &[&str], remove: &[&str], cause: ResizeCause) -> Res
     }
 }
 
-fn with_loan() -> TestFleet {
-    let loan = Move {
-        until: Some(now() + SignedDuration::from_hours(1)),
-        ..Move::one(name("s02"), pool("web"), pool("lab"))
-    };
-    after(&fleet(), loan)
-}
-
 fn desired(fleet: &TestFleet, pool: &str) -> Capacity {
-    fleet.fleet.pools[pool].desired
+    fleet.fleet.pools[pool].desired.minimum()
 }
 
 fn target(fleet: &TestFleet, pool: &str) -> Capacity {
-    Target::of(&fleet.fleet, &fleet.fleet.pools[pool], now()).size
+    Target::of(&fleet.fleet.pools[pool], now()).size.minimum()
 }
 
 #[test]
@@ -77,7 +68,6 @@ fn resize_during_a_schedule_does_not_keep_the_scheduled_part() {
         for (request, count) in [
             (resize("web", "+8", ""), 4),
             (resize("web", "", "+32GiB"), 4),
-            (by_name("web", &["s10"], &[], ResizeCause::Operator), 4),
             (by_name("web", &["s10"], &["s02"], ResizeCause::Operator), 3),
         ] {
             let resized = after(&fleet, request.clone());
@@ -99,7 +89,6 @@ fn shrink_during_a_schedule_takes_the_scheduled_part_first() {
 
     for (fleet, cores, count) in [
         (&raised, "-8", 3),
-        (&raised, "32", 3),
         (&raised, "-24", 2),
         (&raised, "8", 1),
         (&lowered, "-8", 2),
@@ -117,80 +106,54 @@ fn shrink_during_a_schedule_takes_the_scheduled_part_first() {
 }
 
 #[test]
-fn repeating_the_desired_size_during_a_loan_changes_nothing() {
-    for (pool, cores) in [("web", "24"), ("lab", "16")] {
-        let request = Resize {
-            shrink: true,
-            ..resize(pool, cores, "")
-        };
-        assert!(
-            with_loan().plan(&request.into()).unwrap().is_empty(),
-            "{pool}"
-        );
-    }
-}
-
-#[test]
-fn resize_during_a_loan_does_not_keep_the_loan() {
-    let fleet = with_loan();
-    assert_eq!(
-        (desired(&fleet, "web"), target(&fleet, "web")),
-        (workers(3), workers(2))
-    );
-    assert_eq!(
-        (desired(&fleet, "lab"), target(&fleet, "lab")),
-        (workers(2), workers(3))
+fn size_that_moves_no_server_during_a_schedule_says_that_it_is_not_stored() {
+    let raised = after(
+        &fleet(),
+        by_name("web", &["s08"], &[], ResizeCause::Schedule),
     );
 
-    for (request, count) in [
-        (resize("web", "+8", ""), 4),
-        (resize("web", "-8", ""), 2),
-        (resize("lab", "+8", ""), 3),
-        (resize("lab", "32", ""), 3),
-        (resize("lab", "-8", ""), 1),
-        (by_name("lab", &[], &["s02"], ResizeCause::Operator), 2),
-        (by_name("lab", &["s10"], &["s02"], ResizeCause::Operator), 2),
-    ] {
-        let resized = after(&fleet, request.clone());
-        assert_eq!(
-            desired(&resized, request.pool.as_str()),
-            workers(count),
-            "{request:?}"
-        );
-    }
-}
-
-#[test]
-fn request_for_the_temporary_size_says_that_it_stays_temporary() {
-    let plan = with_loan().plan(&resize("lab", "24", "").into()).unwrap();
+    let plan = raised.plan(&resize("web", "32", "").into()).unwrap();
     let cautions = plan.summary.cautions.concat();
     assert!(
-        cautions.contains("lab still returns to 16 cores"),
+        cautions.contains("web still returns to 24 cores"),
         "{cautions}"
     );
+
+    let restated = Resize {
+        shrink: true,
+        ..resize("web", "24", "")
+    };
+    assert!(raised.plan(&restated.into()).unwrap().is_empty());
 }
 
 #[test]
-fn borrower_keeps_a_worker_of_its_own() {
-    let error = with_loan()
-        .plan(&resize("lab", "-16", "").into())
-        .unwrap_err();
-    assert!(
-        error.to_string().contains("only borrowed workers"),
-        "{error}"
+fn move_changes_both_pools_only_in_the_resources_that_they_name() {
+    let mut fleet = fleet();
+    fleet.fleet.pools.get_mut("lab").unwrap().desired.memory = None;
+
+    let fleet = after(&fleet, Move::one(name("s02"), pool("web"), pool("lab")));
+
+    assert_eq!(desired(&fleet, "web"), workers(2));
+    assert_eq!(
+        fleet.fleet.pools["lab"].desired.to_string(),
+        "24 cores, any memory"
     );
 }
 
 #[test]
-fn move_counts_only_the_workers_that_change_their_owner() {
-    let mut request = Move::one(name("s02"), pool("lab"), pool("web"));
-    request.servers.insert(name("s06"), pool("lab"));
+fn resize_of_an_autoscaled_pool_does_not_name_another_resource() {
+    let mut fleet = fleet();
+    fleet.fleet.pools.get_mut("web").unwrap().desired.memory = None;
+    let scaled = after(
+        &fleet,
+        by_name("web", &["s08"], &[], ResizeCause::Autoscale),
+    );
 
-    let fleet = after(&with_loan(), request);
+    let fleet = after(&scaled, resize("web", "+8", ""));
 
     assert_eq!(
-        (desired(&fleet, "web"), desired(&fleet, "lab")),
-        (workers(4), workers(1))
+        fleet.fleet.pools["web"].desired.to_string(),
+        "40 cores, any memory"
     );
 }
 

@@ -26,6 +26,7 @@ mod reuse;
 mod rollout;
 mod scripts;
 mod security;
+mod selection;
 mod size;
 mod spares;
 mod stated_sizes;

@@ -503,6 +503,6 @@ fn shrink_keeps_one_of_the_nodes_that_a_workload_needs() {
     );
     assert_eq!(
         fixture.plan(&request).unwrap().policy.leaving,
-        ["s07", "s08"].map(name).into()
+        ["s07", "s09"].map(name).into()
     );
 }

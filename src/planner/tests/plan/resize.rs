@@ -3,7 +3,7 @@
 use pooldeck_model::{Bytes, Capacity, pool::labels::LabelSelector};
 use pooldeck_planner::{
     ops::Request,
-    plan::{Confirmation, PlanContext, PlanSummary, sizing::lending},
+    plan::{Confirmation, PlanContext, PlanSummary, sizing::offers},
 };
 
 use super::{fixtures::*, preview::text};
@@ -103,7 +103,7 @@ fn resources_that_a_shrink_omits_follow() {
 
         let one_worker = Capacity::new(8, Bytes::gib(32));
         assert_eq!(plan.summary.after, one_worker);
-        assert_eq!(plan.pool_after().unwrap().desired, one_worker);
+        assert_eq!(plan.pool_after().unwrap().desired, one_worker.into());
     }
 
     let any_cores = resize("web", "0", "").into();
@@ -118,7 +118,7 @@ fn shrink_by_cores_removes_gpu_workers_last() {
     for name in ["s03", "s04"] {
         pool.members.get_mut(name).unwrap().capacity.gpus = 2;
     }
-    pool.desired = pool.capacity();
+    pool.desired = pool.capacity().into();
 
     for (change, cores, gpus) in [("-8", 16, 4), ("-16", 8, 2)] {
         let plan = fixture.plan(&resize("web", change, "").into()).unwrap();
@@ -126,7 +126,7 @@ fn shrink_by_cores_removes_gpu_workers_last() {
             (plan.summary.after.cores, plan.summary.after.gpus),
             (cores, gpus)
         );
-        assert_eq!(plan.pool_after().unwrap().desired.gpus, gpus);
+        assert_eq!(plan.pool_after().unwrap().desired.gpus, Some(gpus));
     }
 }
 
@@ -357,7 +357,7 @@ fn worker_with_unknown_utilization_is_offered_last() {
 
     let missing = Capacity::new(8, Bytes::gib(32));
     let only = LabelSelector::default();
-    let offers = lending::offers(&context, &pool("lab"), missing, &only, &|_| true);
+    let offers = offers::offers(&context, &pool("lab"), missing, &only, &|_| true);
     assert_eq!(offers[0].servers, [name("w3")]);
 }
 

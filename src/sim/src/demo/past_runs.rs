@@ -68,7 +68,7 @@ fn remove_and_add(
     // Apply the effects of the first run, so that the planner sees the worker as a clean spare.
     let pool = fleet.pools.get_mut(&name)?;
     pool.members.remove(&worker);
-    pool.desired = pool.installed_capacity();
+    pool.desired = pool.installed_capacity().into();
     observed.pools.get_mut(&name)?.nodes.remove(worker.as_str());
     let facts = observed.servers.get_mut(&worker)?.facts.as_mut()?;
     facts.claim = None;

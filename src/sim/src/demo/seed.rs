@@ -39,7 +39,7 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
 
     // Without a memory target, lowering the cores is enough to shrink the pool.
     if let Some(web) = fleet.pools.get_mut("web") {
-        web.desired.memory = Bytes(0);
+        web.desired.memory = None;
     }
     for pool in fleet.pools.values_mut() {
         pool.automation = automation(pool);

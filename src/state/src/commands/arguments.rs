@@ -12,7 +12,7 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use pooldeck_model::{
     Bytes, Capacity, Cni, Diagnostic, ErrorKind, FleetSettingsUpdate, Note, PoolName, PoolUpdate,
-    RunId, ServerName, SizeChange,
+    RunId, ServerName, Size, SizeChange,
     addon::{AddonName, Assignment},
     fleet::note::{parse_expiry, parse_moment},
     hint,
@@ -283,20 +283,20 @@ pub(super) fn parse_count<T: FromStr>(text: &str) -> Result<T, &'static str> {
 
 impl Resize {
     /// Returns whether the arguments shrink a pool of the `desired` size to no size at all.
-    fn shrinks_to_zero(&self, desired: Capacity) -> bool {
+    fn shrinks_to_zero(&self, desired: Size) -> bool {
         let names_only_size = self.add.is_empty() && self.remove.is_empty() && self.gpus.is_none();
         if !self.shrink || !names_only_size || (self.cores.is_none() && self.memory.is_none()) {
             return false;
         }
 
         // A total of zero drops one minimum. That is valid while the pool keeps another one.
-        let no_cores = self.cores.map_or(desired.cores == 0, |cores| {
+        let no_cores = self.cores.map_or(desired.cores.is_none(), |cores| {
             matches!(cores, SizeChange::To(0))
         });
-        let no_memory = self.memory.map_or(desired.memory.0 == 0, |memory| {
+        let no_memory = self.memory.map_or(desired.memory.is_none(), |memory| {
             matches!(memory, SizeChange::To(Bytes(0)))
         });
-        no_cores && no_memory && desired.gpus == 0
+        no_cores && no_memory && desired.gpus.is_none()
     }
 }
 
@@ -454,9 +454,6 @@ pub struct Move {
     /// Destination pool
     #[arg(long, value_name = "POOL")]
     to: PoolName,
-    /// Move them back at this time, such as 3d, "Mon 08:00" or "2027-01-11 08:00"
-    #[arg(long, value_name = "TIME")]
-    until: Option<String>,
 }
 
 impl Arguments for Move {
@@ -474,12 +471,7 @@ impl Arguments for Move {
             servers.insert(server.clone(), from);
         }
 
-        Ok(ops::Move {
-            servers,
-            to,
-            until: state.moment(self.until.as_deref())?,
-        }
-        .into())
+        Ok(ops::Move { servers, to }.into())
     }
 }
 

@@ -75,7 +75,7 @@ fn commands() -> Vec<Spec> {
 
         Spec::new::<args::Check>("server check", "", "Probe servers and run the read-only preflight checks; exits with 1 on errors", "s01 s02"),
         operation::<ops::Prewarm>("server prewarm", "Install packages and images on spares, so that they only have to join", "s07 s08 --pool web"),
-        Spec::new::<args::Move>("server move", PLAN, "Move workers to another pool, for good or until a date", "s03 s04 --to batch --until 3d"),
+        Spec::new::<args::Move>("server move", PLAN, "Move workers to another pool", "s03 s04 --to batch"),
         operation::<ops::Clean>("server clean", "Remove what a former pool left on a server", "s01"),
         Spec::new::<args::Maintain>("server maintain", PLAN, "Put a server into maintenance, draining it first if it is in a pool\n\nEnd it with `pooldeck server return`.", "s01 --until 2h --reason firmware"),
         Spec::new::<args::Repair>("server repair", PLAN, "Repair a node with the remedy that fits its fault, then test it", "s03"),

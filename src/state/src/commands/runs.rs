@@ -2,8 +2,8 @@
 
 use pooldeck_model::{Diagnostic, ErrorKind, Pool, RunId, hint, shell, suggest};
 use pooldeck_planner::{
-    ops::{Plan, plan},
-    plan::{Confirmation, compare, format, lint},
+    ops::{Plan, plan_again},
+    plan::{Confirmation, PlanContext, compare, format, lint},
 };
 
 use super::{LISTED_NAMES, Preview, Work, prepare::Context};
@@ -28,13 +28,14 @@ pub(super) fn start(context: &Context<'_>, previewed: &Plan) -> Prepared {
     let Snapshot {
         fleet, observed, ..
     } = context.snapshot;
-    let mut fresh = plan(
+    let inputs = PlanContext {
         fleet,
         observed,
-        &previewed.request,
-        context.now,
-        context.site,
-    )?;
+        now: context.now,
+        site: context.site,
+        simulates_drains: true,
+    };
+    let mut fresh = plan_again(&inputs, &previewed.request, &previewed.policy.leaving)?;
 
     if fresh.is_empty() {
         let message = "nothing to do: already in the requested state";
@@ -110,7 +111,7 @@ pub(super) fn rebase(snapshot: &Snapshot, next: &Plan) -> Result<Plan, Diagnosti
 
     let pool = Pool {
         desired: planned.desired,
-        automatic_size: planned.automatic_size.clone(),
+        adjustment: planned.adjustment.clone(),
         version: planned.version.clone(),
         members,
         ..current.clone()
@@ -289,13 +290,6 @@ pub(super) fn roll_back(context: &Context<'_>, id: RunId, cause: RollbackCause) 
             "pods on {nodes} will be deleted with their local data"
         ));
         preview.require_name(pool, "new nodes are reset without a drain");
-    }
-
-    let mut pools = context.snapshot.fleet.pools.values();
-    if pools.any(|pool| run.plan().lends_from(pool)) {
-        let warning =
-            "a worker that has already left its pool becomes a spare, and does not return";
-        preview.warnings.push(warning.to_owned());
     }
 
     if run.halts_on_cancel() {

@@ -234,9 +234,9 @@ pub(super) fn preview(
 
     preview.explain(&match pool.automation.autoscale {
         AutomationMode::Auto => "Outside its schedules, autoscaling sizes the pool.".to_owned(),
-        _ if pool.has_temporary_size(&fleet) => format!(
-            "Outside its schedules and loans, the pool returns to {}.",
-            pool.base_size().format_desired()
+        _ if pool.is_resized_by_schedule() => format!(
+            "Outside its schedules, the pool returns to {}.",
+            pool.base_size()
         ),
         _ => "Outside its schedules, the pool returns to its current size.".to_owned(),
     });

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use pooldeck_model::{
-    Actor, Capacity, Pool, RunId, ServerName, ServerStatus,
+    Actor, RunId, ServerName, ServerStatus,
     addon::AddonCatalog,
     auth::{
         tenancy::Scope,
@@ -246,21 +246,6 @@ impl<'a> Visibility<'a> {
         })
     }
 
-    /// Returns the capacity that the pool with this `key` has lent to pools outside the scope.
-    fn hidden_loans(&self, key: &str) -> Capacity {
-        let fleet = &self.snapshot.fleet;
-        let name = key.strip_prefix(key::POOLS);
-        let Some(pool) = name.and_then(|name| fleet.pools.get(name)) else {
-            return Capacity::default();
-        };
-        fleet
-            .lent_workers(&pool.name)
-            .iter()
-            .filter(|worker| !self.pool(worker.borrower.as_str()))
-            .map(|worker| worker.capacity)
-            .sum()
-    }
-
     /// Returns a copy of a visible entry without the parts that the token may not see, or `None` if
     /// the entry needs no redaction.
     pub fn redact(&self, entry: &Entry) -> Result<Option<Entry>, StoreError> {
@@ -290,12 +275,6 @@ impl<'a> Visibility<'a> {
                     leftover.redact(|pool| self.pool(pool.as_str()));
                 }
                 json(&record)?
-            }
-            // Only the borrower records a loan, so the client would report the lender as too small.
-            name if entry.revision.is_some() && self.hidden_loans(name) != Capacity::default() => {
-                let mut pool: Pool = decode(name, &entry.value)?;
-                pool.automatic_size.lent_out_of_scope = self.hidden_loans(name);
-                json(&pool)?
             }
             key::INVENTORY => {
                 let mut inventory = self.snapshot.inventory.clone();

@@ -31,12 +31,8 @@ pub fn explain(verdict: &Verdict, now: Timestamp) -> String {
     }
 }
 
-/// Returns labelled lines with a pool's schedules and loans.
-pub fn calendar_fields(
-    snapshot: &Snapshot,
-    pool: &Pool,
-    now: Timestamp,
-) -> Vec<(&'static str, String)> {
+/// Returns labelled lines with a pool's schedules.
+pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
     for (name, schedule) in &pool.schedules {
         let state = if schedule.until.is_some_and(|until| until <= now) {
@@ -47,25 +43,6 @@ pub fn calendar_fields(
         fields.push((
             "Schedule",
             format!("{name}{state}: {}", schedule.describe()),
-        ));
-    }
-
-    for (name, loan) in &pool.loans {
-        fields.push((
-            "Borrowed",
-            format!(
-                "{name} from {} until {}",
-                loan.lender,
-                format::local_time(loan.until)
-            ),
-        ));
-    }
-
-    for lent in snapshot.fleet.lent_workers(&pool.name) {
-        let until = format::local_time(lent.until);
-        fields.push((
-            "Lent",
-            format!("{} to {} until {until}", lent.server, lent.borrower),
         ));
     }
     fields
@@ -119,15 +96,10 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
         fields.extend(decision_fields(snapshot, pool, automation, now));
     }
 
-    for (label, automation, count) in [
-        ("Schedules", Automation::Schedule, pool.schedules.len()),
-        ("Loans", Automation::Loan, pool.loans.len()),
-    ] {
-        let decision = decision_fields(snapshot, pool, automation, now);
-        if !decision.is_empty() {
-            fields.push((label, count.to_string()));
-            fields.extend(decision);
-        }
+    let decision = decision_fields(snapshot, pool, Automation::Schedule, now);
+    if !decision.is_empty() {
+        fields.push(("Schedules", pool.schedules.len().to_string()));
+        fields.extend(decision);
     }
 
     fields.push((

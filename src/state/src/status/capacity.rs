@@ -1,11 +1,11 @@
-//! The coming week: each pool's size, the free capacity, and the schedules, loans and windows behind them.
+//! The coming week: each pool's size, the free capacity, and the schedules and windows behind them.
 
 use std::{collections::BTreeMap, ops::Range};
 
 use jiff::{Timestamp, tz::TimeZone};
 use pooldeck_model::{Capacity, Pool, PoolName, pool::schedule::Schedule};
 use pooldeck_planner::plan::{
-    PlanContext, Site, format,
+    PlanContext, Site,
     sizing::forecast::{self, Forecast, Prediction},
 };
 use schemars::JsonSchema;
@@ -75,7 +75,6 @@ pub struct Entry {
 #[serde(rename_all = "kebab-case")]
 pub enum EntryKind {
     Schedule,
-    Loan,
     /// The pool's maintenance window, or the maintenance of one member.
     Maintenance,
     /// The spares do not cover a scheduled minimum.
@@ -183,7 +182,7 @@ pub fn overlap(first: &Range<Timestamp>, second: &Range<Timestamp>) -> bool {
     first.start < second.end && second.start < first.end
 }
 
-/// Returns the schedules, maintenance and loans of a pool in `week`. An entry that began earlier is
+/// Returns the schedules and maintenance of a pool in `week`. An entry that began earlier is
 /// cut to the start of the week.
 fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<Entry> {
     let mut entries = Vec::new();
@@ -229,31 +228,6 @@ fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<
                 EntryKind::Maintenance,
                 week.start..window.note.until,
                 format!("{name} is in maintenance"),
-            );
-        }
-    }
-
-    // Servers that return to the same lender at the same time share an entry.
-    let mut loans: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (name, loan) in &pool.loans {
-        loans
-            .entry((loan.until, &loan.lender))
-            .or_default()
-            .push(name);
-    }
-    for ((until, lender), servers) in loans {
-        let servers = format::list(servers, 3);
-        if week.start < until {
-            add(
-                EntryKind::Loan,
-                week.start..until,
-                format!("borrows {servers} from {lender}"),
-            );
-        } else {
-            add(
-                EntryKind::Loan,
-                week.clone(),
-                format!("is overdue to return {servers} to {lender}"),
             );
         }
     }

@@ -290,7 +290,7 @@ pub fn pool_state(
     if let Some(gpus) = hardware::describe_gpus(row) {
         fields.push(("GPUs", gpus));
     }
-    fields.extend(target::fields(&status.snapshot.fleet, pool, now));
+    fields.extend(target::fields(pool, now));
     for usage in status.snapshot.fleet.quotas_of(&pool.name) {
         fields.push(("Quota", describe_quota(&usage)));
     }
@@ -307,7 +307,7 @@ pub fn pool_state(
     fields.extend(worst_for_pods.map(|text| ("Risk to pods", text)));
     fields.push(("Workers", status.describe_zones(workers)));
 
-    fields.extend(automation::calendar_fields(&status.snapshot, pool, now));
+    fields.extend(automation::calendar_fields(pool, now));
     for row in addons::rows(&status.snapshot, pool, now) {
         fields.push((
             "Add-on",

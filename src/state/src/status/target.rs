@@ -1,8 +1,8 @@
 //! Explains why a pool has its size.
 
 use jiff::Timestamp;
-use pooldeck_model::{AutomationMode, Fleet, Pool, pool::target::Target};
-use pooldeck_planner::plan::format::{amount, count};
+use pooldeck_model::{AutomationMode, Pool, pool::target::Target};
+use pooldeck_planner::plan::format::amount;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -22,8 +22,6 @@ pub struct SizeReason {
 #[serde(rename_all = "kebab-case")]
 pub enum SizeReasonKind {
     Autoscale,
-    Borrowed,
-    Lent,
     Schedule,
 }
 
@@ -37,12 +35,11 @@ impl SizeReason {
     }
 }
 
-/// Returns the reasons for the pool's target, in the order in which they are applied. They name no
-/// other pool, because a scoped token may not see it.
-pub fn reasons(fleet: &Fleet, pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
-    use SizeReasonKind::{Autoscale, Borrowed, Lent, Schedule};
+/// Returns the reasons for the pool's target, in the order in which they are applied.
+pub fn reasons(pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
+    use SizeReasonKind::{Autoscale, Schedule};
 
-    let target = Target::of(fleet, pool, now);
+    let target = Target::of(pool, now);
     let mut reasons = Vec::new();
     let mut add = |kind, description, until| {
         reasons.push(SizeReason {
@@ -52,41 +49,21 @@ pub fn reasons(fleet: &Fleet, pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
         });
     };
 
-    if let Some(size) = pool.automatic_size.autoscaled {
+    let base = pool.base_size();
+    let size = amount(base.minimum());
+    if pool.is_resized_by_schedule() {
+        if base != pool.desired {
+            add(Schedule, format!("it had {size} before its schedule"), None);
+        }
+    } else if pool.adjustment.is_some() {
         let text = match pool.automation.autoscale {
-            AutomationMode::Auto => format!("autoscaling has set it to {}", amount(size)),
-            _ => format!("autoscaling left it at {}", amount(size)),
+            AutomationMode::Auto => format!("autoscaling has set it to {size}"),
+            _ => format!("autoscaling left it at {size}"),
         };
         add(Autoscale, text, None);
     }
-    if let Some(size) = pool.automatic_size.before_schedule {
-        add(
-            Schedule,
-            format!("it had {} before its schedule", amount(size)),
-            None,
-        );
-    }
 
-    if let Some(until) = pool.loans.values().map(|loan| loan.until).max() {
-        let workers = count(pool.loans.len(), "worker");
-        let size = amount(pool.borrowed_capacity());
-        add(
-            Borrowed,
-            format!("it borrows {workers} with {size}"),
-            Some(until),
-        );
-    }
-    let lent = fleet.lent_workers(&pool.name);
-    if let Some(until) = lent.iter().map(|worker| worker.until).max() {
-        let workers = count(lent.len(), "worker");
-        let size = amount(lent.iter().map(|worker| worker.capacity).sum());
-        add(Lent, format!("it lends {workers} with {size}"), Some(until));
-    }
-    if let Some(size) = pool.automatic_size.lent_out_of_scope.format_nonzero() {
-        add(Lent, format!("it lends {size} to other pools"), None);
-    }
-
-    if !target.unscheduled.covers(target.autoscale_min) {
+    if !base.minimum().covers(target.autoscale_min) {
         let minimum = amount(target.autoscale_min);
         add(
             Autoscale,
@@ -102,8 +79,8 @@ pub fn reasons(fleet: &Fleet, pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
             add(Schedule, text, schedule.next(now).map(|period| period.end));
         }
     }
-    if pool.resized_by_schedule && limits.raised_by.is_empty() && limits.lowered_by.is_empty() {
-        let size = amount(target.unscheduled);
+    if pool.is_resized_by_schedule() && limits.raised_by.is_empty() && limits.lowered_by.is_empty()
+    {
         add(
             Schedule,
             format!("it is returning to {size} after a schedule"),
@@ -114,15 +91,15 @@ pub fn reasons(fleet: &Fleet, pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
 }
 
 /// Returns labelled lines with the desired size, and with the target if anything changes that.
-pub fn fields(fleet: &Fleet, pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
-    let mut fields = vec![("Desired", pool.desired.format_desired())];
-    let reasons = reasons(fleet, pool, now);
+pub fn fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
+    let mut fields = vec![("Desired", pool.desired.to_string())];
+    let reasons = reasons(pool, now);
     if reasons.is_empty() {
         return fields;
     }
 
-    let target = Target::of(fleet, pool, now);
-    let mut size = target.size.format_desired();
+    let target = Target::of(pool, now);
+    let mut size = target.size.to_string();
     if !target.limits.fits.is_empty() {
         size.push_str(", or what the scheduled pods need");
     }

@@ -539,12 +539,11 @@ impl Snapshot {
             .rfind(|run| run.is_open() && run.plan().request.pool() == Some(pool))
     }
 
-    /// Returns the open move that lends a worker of `pool` or brings it one. Meanwhile, the worker
-    /// may be in no pool's record, so the pool's target is not reliable.
+    /// Returns the open move that will change `pool` in a later run.
     pub fn open_move_for(&self, pool: &Pool) -> Option<&Run> {
         self.runs.values().filter(|run| run.is_open()).find(|run| {
             let mut later = run.plan().pools().skip(1);
-            later.any(|other| other.name == pool.name) || run.plan().lends_from(pool)
+            later.any(|other| other.name == pool.name)
         })
     }
 

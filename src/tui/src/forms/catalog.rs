@@ -203,7 +203,7 @@ pub static FORMS: &[Form] = &[
 
     form("server check", "Probe {}", "", "Reads the current state over SSH, and runs the preflight checks."),
     form("server prewarm", "Prewarm {}", "", "Installs packages and images on spares, so that they join faster."),
-    form("server move", "Move {}", "until", "Drains the workers, and joins them to another pool."),
+    form("server move", "Move {}", "", "Drains the workers, and joins them to another pool."),
     form("server clean", "Clean {}", "", "Removes what a former pool left on the server."),
     form("server maintain", "Start maintenance of {}", "", "Takes the server out of service. A pool's member is drained first."),
     form("server repair", "Repair {}", "", "Applies the remedy for the node's fault, and tests the node."),

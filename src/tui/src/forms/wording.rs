@@ -161,7 +161,6 @@ static FIELDS: &[(&str, &str, &str, &str)] = &[
     ("server check", "servers", "Servers", "With none selected, all are probed"),
     ("server prewarm", "pool", "For pool", "The pool whose versions are installed. If not set, a new pool's."),
     ("server move", "to", "To pool", "The pool that gets the workers"),
-    ("server move", "until", "Until", "When they move back: 3d or Mon 08:00. Empty: never."),
     ("server clean", "keep_volumes", "Keep volumes", "Only resets Kubernetes. The server still needs cleaning afterwards."),
     ("server repair", "reboot", "Reboot instead", "Reboots a NotReady node without a drain"),
     ("server replace", "with", "Replace with", "With none selected, the most similar spare"),

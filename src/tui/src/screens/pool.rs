@@ -430,13 +430,13 @@ fn render_size_reasons(ctx: &Context, name: &PoolName, area: &mut Rect, buf: &mu
 
     let fleet = &ctx.status.snapshot.fleet;
     let pool = &fleet.pools[name];
-    let reasons = target::reasons(fleet, pool, ctx.now);
+    let reasons = target::reasons(pool, ctx.now);
     if reasons.is_empty() {
         return;
     }
 
     let reasons: Vec<_> = reasons.iter().map(target::SizeReason::describe).collect();
-    let message = format!("{}; {}", pool.desired.format_desired(), reasons.join("; "));
+    let message = format!("{}; {}", pool.desired, reasons.join("; "));
     let mut text = Paragraphs::new(ctx.theme(), area.width);
     text.hanging(ctx.theme().muted(" desired "), &message, Style::new());
 

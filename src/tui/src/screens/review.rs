@@ -73,6 +73,14 @@ pub struct Review {
     names: FieldNames,
 }
 
+/// Returns whether `new` removes other workers from the same pool, as it may whenever a pod starts or ends.
+fn only_selects_others(shown: &Plan, new: &Plan) -> bool {
+    let generation = |plan: &Plan| plan.pool.as_ref().map(|pool| pool.generation);
+    shown.policy.leaving != new.policy.leaving
+        && shown.policy.joining == new.policy.joining
+        && generation(shown) == generation(new)
+}
+
 /// Returns whether `new` no longer lacks a check of a workload that `shown` lacks.
 fn completes(shown: &Plan, new: &Plan) -> bool {
     if !shown
@@ -189,6 +197,8 @@ impl Screen for Review {
                 }
                 self.typed = TextInput::default();
             }
+            // The captain checks the shown workers again when the plan is confirmed.
+            (Ok(plan), Some((shown, _))) if only_selects_others(shown, &plan) => return,
             (Ok(plan), Some((shown, _))) => {
                 let regressions = compare::regressions(shown, &plan);
                 if regressions.is_empty() {
@@ -400,23 +410,19 @@ impl Review {
 
     /// Returns the same request with an end time to fill in, if autoscaling could reverse it.
     fn with_end_time(&self, ctx: &Context) -> Option<SuggestedCommand> {
-        let (pool, option) = match &self.applicable()?.request {
-            Request::Resize(resize) if resize.keep_until.is_none() => {
-                (&resize.pool, "--keep-until")
-            }
-            Request::Move(request) if request.until.is_none() => (&request.to, "--until"),
-            _ => return None,
+        let Request::Resize(resize) = &self.applicable()?.request else {
+            return None;
         };
 
-        let pool = ctx.status.snapshot.fleet.pools.get(pool)?;
-        if pool.automation.autoscale != AutomationMode::Auto {
+        let pool = ctx.status.snapshot.fleet.pools.get(&resize.pool)?;
+        if resize.keep_until.is_some() || pool.automation.autoscale != AutomationMode::Auto {
             return None;
         }
 
         let mut command = Hint::from(&self.request).remedies().first()?.clone();
         command
             .arguments
-            .extend([option, "TIME"].map(str::to_owned));
+            .extend(["--keep-until", "TIME"].map(str::to_owned));
         Some(command)
     }
 

@@ -401,9 +401,9 @@ impl<'a> Scan<'a> {
             !failed.contains(spare.name()) && holder.is_none_or(|holder| *holder == requester)
         });
 
-        survey
-            .candidates
-            .sort_by_cached_key(|spare| scaling::readiness(&self.context, pool, spare.name()));
+        survey.candidates.sort_by_cached_key(|spare| {
+            scaling::join_delay(&self.context, Some(pool), spare.name())
+        });
         survey.candidates
     }
 

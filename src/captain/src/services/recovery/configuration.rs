@@ -25,8 +25,7 @@ use pooldeck_model::{
     },
     name::{ScheduleName, TokenName},
     pool::{
-        loan::Loan, patching::PatchingSettings, schedule::Schedule, security::PoolSecurity,
-        target::AutomaticSize,
+        patching::PatchingSettings, schedule::Schedule, security::PoolSecurity, target::Adjustment,
     },
     text::json_bytes,
 };
@@ -115,7 +114,7 @@ impl ServerHistory {
     }
 }
 
-/// The fields of a [`Pool`] that `pool set` changes, and its security settings, schedules and loans.
+/// The fields of a [`Pool`] that `pool set` changes, and its security settings and schedules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolConfiguration {
     env: Option<String>,
@@ -129,11 +128,7 @@ pub struct PoolConfiguration {
     #[serde(default, deserialize_with = "valid_schedules")]
     schedules: BTreeMap<ScheduleName, Schedule>,
     #[serde(default)]
-    resized_by_schedule: bool,
-    #[serde(default)]
-    automatic_size: AutomaticSize,
-    #[serde(default)]
-    loans: BTreeMap<ServerName, Loan>,
+    adjustment: Option<Adjustment>,
 }
 
 /// Omits the schedules that are out of bounds. A backup from before store format 22 can have some, and
@@ -254,13 +249,11 @@ impl PoolConfiguration {
             usage_label: pool.usage_label.clone(),
             security: pool.security.clone(),
             schedules: pool.schedules.clone(),
-            resized_by_schedule: pool.resized_by_schedule,
-            automatic_size: pool.automatic_size.clone(),
-            loans: pool.loans.clone(),
+            adjustment: pool.adjustment.clone(),
         }
     }
 
-    /// Overwrites the settings of a rebuilt pool. Drops the loans of servers that have left it.
+    /// Overwrites the settings of a rebuilt pool.
     pub(super) fn apply_to(self, pool: &mut Pool) {
         // A destructuring assignment to `pool`, so that no field of `self` can be forgotten.
         Self {
@@ -272,12 +265,8 @@ impl PoolConfiguration {
             usage_label: pool.usage_label,
             security: pool.security,
             schedules: pool.schedules,
-            resized_by_schedule: pool.resized_by_schedule,
-            automatic_size: pool.automatic_size,
-            loans: pool.loans,
+            adjustment: pool.adjustment,
         } = self;
-
-        pool.loans.retain(|name, _| pool.members.contains_key(name));
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Capacity, FleetId, Maintenance, Member, Pool, PoolName, Quarantine, RunId, ServerName,
+    FleetId, Maintenance, Member, Pool, PoolName, Quarantine, RunId, ServerName, Size,
     pool::labels::PoolScheduling,
 };
 use pooldeck_state::store::{record::EmergencyStop, snapshot::Snapshot};
@@ -52,7 +52,7 @@ pub struct PoolState {
 /// A pool's record in a backup, without its repositories, protection and automation settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPool {
-    pub desired: Capacity,
+    pub desired: Size,
     pub control_planes: u8,
     #[serde(default)]
     pub scheduling: PoolScheduling,

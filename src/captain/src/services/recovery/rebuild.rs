@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    AutomationMode, AutomationSettings, Capacity, Cni, Endpoint, Epoch, Facts, Maintenance, Member,
-    PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName,
+    AutomationMode, AutomationSettings, Cni, Endpoint, Epoch, Facts, Maintenance, Member,
+    PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName, Size,
     addon::{self, AddonCatalog, Addons},
     pool::{patching::PatchingSettings, security::PoolSecurity},
     shell,
@@ -470,7 +470,7 @@ impl<'a> PoolEvidence<'a> {
         let adopted = self.is_adopted(settings);
         let mut pool = Pool {
             name: self.name.clone(),
-            desired: Capacity::default(),
+            desired: Size::default(),
             control_planes: self.desired_control_planes(&members),
             scheduling: self
                 .backup
@@ -496,9 +496,7 @@ impl<'a> PoolEvidence<'a> {
             backups: None,
             usage_label: None,
             schedules: BTreeMap::new(),
-            resized_by_schedule: false,
-            automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
-            loans: BTreeMap::new(),
+            adjustment: None,
             security: PoolSecurity::UNKNOWN,
             generation: recovery.revision,
             members: members.records,
@@ -509,7 +507,7 @@ impl<'a> PoolEvidence<'a> {
         }
         pool.desired = match self.backup {
             Some(backup) => backup.desired,
-            None => pool.installed_capacity(),
+            None => pool.installed_capacity().into(),
         };
 
         let recovered = RecoveredPool {

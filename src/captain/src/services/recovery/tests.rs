@@ -215,7 +215,7 @@ fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> 
             .entry(pool_name(pool).parse().unwrap())
             .or_insert_with(|| BackupPool {
                 scheduling: PoolScheduling::default(),
-                desired: Capacity::default(),
+                desired: pooldeck_model::Size::default(),
                 env: None,
                 control_planes: 1,
                 settings: settings("v1.0.0", "10.66.0.0/16".parse().unwrap()),
@@ -336,7 +336,7 @@ proptest! {
         for recovered in recovery.pools.values() {
             prop_assert!(recovered.pool.with_role(Role::ControlPlane).next().is_some());
             prop_assert!(recovered.pool.protected && recovered.size_inferred);
-            prop_assert_eq!(recovered.pool.desired, recovered.pool.installed_capacity());
+            prop_assert_eq!(recovered.pool.desired.minimum(), recovered.pool.installed_capacity());
         }
     }
 }

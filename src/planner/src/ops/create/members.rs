@@ -14,12 +14,13 @@ use crate::plan::{
     procedures::endpoint,
     sizing::{
         candidates::{Candidate, Exclusion, Survey},
-        closest,
         placement::{
             self, can_be_control_plane, contains, control_plane_hint, named_control_planes,
             selector_mismatch, shortage, spread_over_zones, worker_option,
         },
-        select::{CapacityWeights, SelectionRank, WorkerOption},
+        rank::{self, Rank},
+        surplus,
+        worker_option::WorkerOption,
         workers::{self, WorkerQuery},
     },
 };
@@ -162,7 +163,11 @@ pub(super) struct Placement<'a> {
     /// False if smaller eligible servers were needed as workers.
     pub smallest: bool,
     pub workers: Vec<Candidate<'a>>,
-    pub rank: SelectionRank<'a>,
+    /// How many of the workers were not named.
+    selected: usize,
+    rank: Rank,
+    /// Says in one line why those were selected.
+    pub reason: Option<String>,
     pub near_match: Option<NearMatch>,
     /// Says why the workers are much larger than requested, if they are.
     pub surplus: Option<String>,
@@ -172,9 +177,16 @@ pub(super) struct Placement<'a> {
 }
 
 impl Placement<'_> {
-    /// Prefers a placement that is not oversized, then the fewest servers, then the closest size.
+    /// Prefers a placement that is not oversized, then the better selection.
     pub fn is_better_than(&self, other: &Self) -> bool {
-        (self.surplus.is_some(), &self.rank) < (other.surplus.is_some(), &other.rank)
+        let key = |placement: &Self| {
+            (
+                placement.surplus.is_some(),
+                placement.rank,
+                placement.selected,
+            )
+        };
+        key(self) < key(other)
     }
 
     /// Checks that at least one control plane has only taints that CoreDNS tolerates.
@@ -217,7 +229,7 @@ fn version_for(
 /// Completes the named control planes with the smallest servers of a group that leave enough
 /// capacity for the workers. Control planes that run workloads are larger if that saves a server.
 pub(super) fn place<'a>(
-    context: &PlanContext<'_>,
+    context: &PlanContext<'a>,
     request: &Create,
     (_, sources): PlacementGroup<'a>,
     candidates: Vec<Candidate<'a>>,
@@ -237,8 +249,7 @@ pub(super) fn place<'a>(
                 && suits_control_plane(request, spare)
         })
         .collect();
-    let weights = CapacityWeights::of(Capacity::default());
-    let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
+    let size = |candidate: &Candidate<'_>| rank::score(candidate.capacity);
     eligible.sort_unstable_by_key(|spare| (specialization(spare), size(spare), spare.name()));
 
     // If no server qualifies, the cause may be a virtual IP in the wrong subnet.
@@ -292,19 +303,20 @@ pub(super) fn place<'a>(
         tried.push(reserved);
 
         let rest = worker_candidates(request, &compatible, &chosen);
-        let (selection, surplus) = match select_workers(request, &pod_capacity, &chosen, &rest) {
-            Ok(selection) => selection,
-            Err(shortfall) => {
-                closest.near_match = closest.near_match.or(shortfall.near_match);
-                closest.most_pods = closest.most_pods.max(shortfall.most_pods);
-                continue;
-            }
-        };
+        let (selection, surplus) =
+            match select_workers(context, request, &pod_capacity, &chosen, &rest) {
+                Ok(selection) => selection,
+                Err(shortfall) => {
+                    closest.near_match = closest.near_match.or(shortfall.near_match);
+                    closest.most_pods = closest.most_pods.max(shortfall.most_pods);
+                    continue;
+                }
+            };
 
-        let added_workers = selection.rank.moved;
+        let added_workers = selection.moved;
         if best
             .as_ref()
-            .is_none_or(|best| added_workers < best.rank.moved)
+            .is_none_or(|best| added_workers < best.selected)
         {
             let is_worker = |spare: &&Candidate<'a>| {
                 selection
@@ -316,7 +328,9 @@ pub(super) fn place<'a>(
                 smallest: skipped == 0,
                 workers: rest.into_iter().filter(is_worker).cloned().collect(),
                 control_planes: chosen.into_iter().cloned().collect(),
+                selected: added_workers,
                 rank: selection.rank,
+                reason: selection.reason,
                 near_match: selection.near_match,
                 surplus,
                 version: version.clone(),
@@ -392,6 +406,7 @@ fn too_few_workers<'a>(
 ///
 /// Also returns the explanation of a selection that is much larger than requested.
 fn select_workers<'a>(
+    context: &PlanContext<'a>,
     request: &Create,
     pod_capacity: &PodCapacity<'_>,
     control_planes: &[&Candidate<'a>],
@@ -399,7 +414,7 @@ fn select_workers<'a>(
 ) -> Result<(workers::WorkerSelection<'a>, Option<String>), WorkerShortfall> {
     let (mut fixed, mut free): (Vec<_>, Vec<_>) = rest
         .iter()
-        .map(|spare| worker_option(spare))
+        .map(|spare| worker_option(context, None, spare))
         .partition(|worker| request.servers.contains(worker.name));
     if !request.servers.is_empty() {
         free.clear();
@@ -409,7 +424,7 @@ fn select_workers<'a>(
         fixed.extend(control_planes.iter().map(|spare| WorkerOption {
             capacity: Role::ControlPlane.usable(spare.capacity.installed()),
             usable: Role::ControlPlane.usable(spare.capacity),
-            ..worker_option(spare)
+            ..worker_option(context, None, spare)
         }));
     }
 
@@ -425,18 +440,15 @@ fn select_workers<'a>(
     }
 
     let query = WorkerQuery {
-        desired: request.desired,
-        shrinks: false,
         fixed: &fixed,
-        movable: &free,
         accept_less: request.accept_less,
-        base: Capacity::default(),
+        ..WorkerQuery::of_spares(request.desired, &free)
     };
-    let selection = closest::choose(&query).map_err(|near_match| WorkerShortfall {
+    let selection = workers::choose(&query).map_err(|near_match| WorkerShortfall {
         near_match,
         most_pods: 0,
     })?;
-    let surplus = closest::explain_surplus(&query, &selection.workers);
+    let surplus = surplus::explain(&query, &selection.workers);
     Ok((selection, surplus))
 }
 

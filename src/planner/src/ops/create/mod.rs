@@ -38,8 +38,7 @@ use crate::plan::{
     },
     sizing::{
         candidates::{Candidate, Exclusion, Survey},
-        placement::{self, worker_option},
-        workers,
+        placement,
     },
 };
 
@@ -336,19 +335,21 @@ fn build_draft(
     );
     draft.policy.groups = required_groups(&pool);
     draft.policy.awaits_cni = awaits_cni;
-    let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
     draft.incoming(&incoming, |name, role| match role {
         _ if request.names(name) => "requested by name".to_owned(),
         Role::ControlPlane => control_plane_reason(&pool, &placement),
-        Role::Worker if request.fit.is_some() => "needed for the pods".to_owned(),
-        Role::Worker => workers::reason_to_add(&workers, name, pool.desired),
+        Role::Worker => {
+            let reason = placement.reason.as_deref();
+            reason.unwrap_or("needed for the pods").to_owned()
+        }
     });
 
     let summary = &mut draft.summary;
     let count = format::count(placement.workers.len(), "worker");
     let planes = format::count(pool.control_planes.into(), "control plane");
     summary.title = format!("create {}: {planes} and {count}", request.pool);
-    summary.desired = pool.desired;
+    summary.desired = pool.desired.minimum();
+    summary.effects.extend(placement.reason);
     summary.after = pool.capacity();
     let pod_capacity = request.pod_capacity(context, &pool.repos);
     summary.allocatable =
@@ -529,7 +530,7 @@ fn new_pool(
 
     let mut pool = Pool {
         name: request.pool.clone(),
-        desired: request.desired,
+        desired: request.desired.into(),
         scheduling: request.scheduling.clone(),
         control_planes: request.control_planes,
         endpoint: request
@@ -551,9 +552,7 @@ fn new_pool(
         backups: None,
         usage_label: None,
         schedules: BTreeMap::new(),
-        resized_by_schedule: false,
-        automatic_size: pooldeck_model::pool::target::AutomaticSize::default(),
-        loans: BTreeMap::new(),
+        adjustment: None,
         security: PoolSecurity::default(),
         generation: 0,
         members: BTreeMap::new(),
@@ -572,9 +571,10 @@ fn new_pool(
     }
 
     // If only servers or pods were given, the total of the workers becomes the desired capacity.
-    if (!request.servers.is_empty() || request.fit.is_some()) && pool.desired == Capacity::default()
+    if (!request.servers.is_empty() || request.fit.is_some())
+        && request.desired == Capacity::default()
     {
-        pool.desired = pool.installed_capacity();
+        pool.desired = pool.installed_capacity().into();
     }
     cidr::check_capacity(&pool)?;
     Ok((pool, names))

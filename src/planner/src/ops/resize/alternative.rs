@@ -10,8 +10,8 @@ use crate::{
     ops::{self, Plan, Request},
     plan::{
         PlanContext, PlanError, format,
-        pods::risk::{CertainSize, Certainty, JointRisk, MAX_SIMULATED_NODES},
-        sizing::{closest::FAR_PERCENT, combinations::is_within},
+        pods::risk::{CertainSize, Certainty, JointRisk},
+        sizing::{combinations::is_within, rank::FAR_PERCENT},
     },
 };
 
@@ -19,6 +19,7 @@ use crate::{
 /// with simulated drains, so a large pool gets fewer.
 const SIZE_ATTEMPTS: (usize, usize) = (6, 6);
 const SIZE_ATTEMPTS_IN_LARGE_POOL: (usize, usize) = (0, 4);
+const LARGE_POOL: usize = 100;
 
 /// The resource in which a smaller shrink is requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,7 +75,7 @@ pub(super) fn certain_size(
         .into_iter()
         .flatten()
         .find(|unit| unit.removed_by(planned) > 0)?;
-    let (one_by_one, bisections) = if selector.pool.members.len() > MAX_SIMULATED_NODES {
+    let (one_by_one, bisections) = if selector.pool.members.len() > LARGE_POOL {
         SIZE_ATTEMPTS_IN_LARGE_POOL
     } else {
         SIZE_ATTEMPTS
@@ -205,7 +206,7 @@ fn plan_retaining(
     let mut fleet = context.fleet.clone();
     if let Some(pool) = fleet.pools.get_mut(&request.pool) {
         // Workers are removed only if the request lowers the desired size.
-        pool.set_desired_size(pool.installed_capacity());
+        pool.set_desired_size(pool.installed_capacity().into());
     }
 
     // A resource that followed the original selection must be free to follow this one.

@@ -13,8 +13,8 @@ use crate::{
     plan::{
         PlanError, format,
         sizing::{
-            closest::{FAR_PERCENT, SHRINK_PERCENT},
             combinations::{self, deviation, is_within},
+            rank::{FAR_PERCENT, SHRINK_PERCENT},
         },
     },
 };

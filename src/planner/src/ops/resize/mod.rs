@@ -51,7 +51,6 @@ use crate::plan::{
     command::CommandLine,
     config::repos::{self, ResolvedRepos},
     pods::{PodCapacity, PodImpact, risk},
-    sizing::lending,
 };
 
 /// Resizes a pool by absolute or relative capacity, by named servers, or both.
@@ -134,19 +133,17 @@ impl Resize {
 
 impl Operation for Resize {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        if stored_size::is_restated(context.fleet, context.pool(&self.pool)?, self) {
-            let mut draft = resize(context, &Self::unchanged(self.pool.clone()))?;
+        if stored_size::is_restated(context.pool(&self.pool)?, self) {
+            let mut draft = resize(context, &Self::unchanged(self.pool.clone()), None)?;
             draft.request = self.clone().into();
             draft.summary.cautions.push(format!(
-                "this is already the size to which {} returns after its schedules and loans; to change it now, use `+N` or `-N`",
+                "this is already the size to which {} returns after its schedules; to change it now, use `+N` or `-N`",
                 self.pool
             ));
             return Ok(draft);
         }
 
-        let mut draft = resize(context, self)?;
-        lending::warn_of_lost_loans(&mut draft, context, |_| true);
-        Ok(draft)
+        resize(context, self, None)
     }
 
     fn command(&self) -> CommandLine {
@@ -204,26 +201,35 @@ fn format_change<T>(change: SizeChange<T>, text: fn(T) -> String) -> String {
     }
 }
 
-/// Plans the resize, without a warning for borrowed workers.
-pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
+/// Plans the resize. If the workers that leave were `previewed`, no others do.
+pub(super) fn resize(
+    context: &PlanContext<'_>,
+    request: &Resize,
+    previewed: Option<&BTreeSet<ServerName>>,
+) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
     let pod_capacity = PodCapacity::of(context, pool, context.cluster(pool)?);
     let survey = selection::survey(context, pool, request);
     selection::check_names(context, pool, request, &survey)?;
 
+    let costs = selection::removal_costs(context, pool, request);
     let selector = Selector {
         context,
         pool,
         request,
         survey: &survey,
         pod_capacity: &pod_capacity,
+        costs: &costs,
+        previewed,
     };
     let Selection {
-        resolution,
+        mut resolution,
+        reason,
         near_match,
         risk: joint_risk,
         mismatch,
     } = selector.select_checked()?;
+    resolution.cause = stored_size::cause(context, &resolution, &pod_capacity);
 
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
@@ -239,8 +245,8 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     draft.policy.has_alternatives = true;
     draft.policy.awaits_cni = context.observed.awaits_cni(pool);
 
-    let target = resolution.target_capacity(stored_desired);
-    preview::record_member_changes(&mut draft, &resolution, target);
+    let target = resolution.target_capacity(stored_desired.minimum());
+    preview::record_member_changes(&mut draft, &resolution, reason);
     draft.baseline(context, pool);
 
     let summary = &mut draft.summary;
@@ -261,7 +267,7 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         .caution(context.fleet, context.observed, &request.add);
     summary.cautions.extend(selector_caution);
     draft.note_survey(&survey);
-    preview::note_desired_change(&mut draft.summary, context, &resolution, stored_desired);
+    preview::note_desired_change(&mut draft.summary, &resolution, stored_desired);
 
     if !resolution.incoming.is_empty() {
         draft.note_repos(context, &repos);

@@ -1,7 +1,7 @@
 //! Explains a resize: why each server moves, what may reverse the change, or why nothing changes.
 
 use pooldeck_model::{
-    AutomationMode, Capacity, Diagnostic, ErrorKind, Hint, Pool, ServerName, hint,
+    AutomationMode, Capacity, Diagnostic, ErrorKind, Hint, Pool, ServerName, Size, hint,
     pool::{schedule::Schedule, target::ResizeCause},
     shell, suggest,
 };
@@ -12,10 +12,7 @@ use crate::{
     plan::{
         PlanContext, PlanSummary, format,
         pods::PodCapacity,
-        sizing::{
-            select::{CapacityWeights, WorkerOption},
-            workers,
-        },
+        sizing::{combinations::deviation, worker_option::WorkerOption},
     },
 };
 
@@ -39,31 +36,28 @@ pub(super) fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName])
     }
 }
 
-/// Records the joining and leaving servers in the draft's policy, and the reason for each in its
-/// summary.
+/// Records the joining and leaving servers in the draft's policy and summary. `reason` says why those
+/// that the request does not name were selected.
 pub(super) fn record_member_changes(
     draft: &mut Draft,
     resolution: &Resolution<'_>,
-    desired: Capacity,
+    reason: Option<String>,
 ) {
     let request = resolution.request;
-    draft.incoming(&resolution.incoming, |name, _| {
-        if request.add.contains(name) {
-            "requested by name".to_owned()
-        } else if request.fit.is_some() {
-            "needed for the pods".to_owned()
-        } else {
-            workers::reason_to_add(&resolution.workers, name, desired)
+    let reason_for = |name: &ServerName, unless_explained: &str| {
+        if request.add.contains(name) || request.remove.contains(name) {
+            return "requested by name".to_owned();
         }
-    });
+        reason.as_deref().unwrap_or(unless_explained).to_owned()
+    };
 
-    draft.outgoing(&resolution.outgoing, |name, _| {
-        if request.remove.contains(name) {
-            "requested by name".to_owned()
-        } else {
-            workers::reason_to_remove(&resolution.workers, resolution.outgoing.len())
-        }
+    draft.incoming(&resolution.incoming, |name, _| {
+        reason_for(name, "needed for the pods")
     });
+    draft.outgoing(&resolution.outgoing, |name, _| {
+        reason_for(name, "not needed for the pods")
+    });
+    draft.summary.effects.extend(reason);
 }
 
 /// Describes what pods can use after the resize.
@@ -88,37 +82,40 @@ pub(super) fn note_allocatable(
 /// Notes that the desired capacity becomes `stored`, if the operator may not expect that figure.
 pub(super) fn note_desired_change(
     summary: &mut PlanSummary,
-    context: &PlanContext<'_>,
     resolution: &Resolution<'_>,
-    stored: Capacity,
+    stored: Size,
 ) {
     let pool = resolution.pool;
-    let is_temporary = pool.has_temporary_size(context.fleet);
+    let name = &pool.name;
+    let before = pool.desired;
+    let is_temporary = pool.is_resized_by_schedule();
+
+    if resolution.cause != resolution.request.cause {
+        summary.effects.push(format!(
+            "a schedule calls for this change, so the desired size of {name} stays {before}"
+        ));
+    }
 
     // A plan without steps stores nothing, so it cannot make a temporary size permanent.
     if is_temporary && resolution.totals.is_some() && resolution.keeps_membership() {
         summary.cautions.push(format!(
-            "no server moves, so {} still returns to {} after its schedules and loans; resize it again then",
-            pool.name,
-            pool.base_size().format_desired()
+            "no server moves, so {name} still returns to {} after its schedules; resize it again then",
+            pool.base_size()
         ));
     }
 
     let is_as_requested = resolution.totals.is_some() && !is_temporary;
-    if stored == pool.desired || resolution.keeps_membership() || is_as_requested {
+    if stored == before || resolution.keeps_membership() || is_as_requested {
         return;
     }
 
-    let before = pool.desired.format_desired();
-    let now = stored.format_desired();
-    let name = &pool.name;
     if is_temporary {
         summary.effects.push(format!(
-            "after its schedules and loans, {name} returns to {now} instead of {before}"
+            "after its schedules, {name} returns to {stored} instead of {before}"
         ));
     } else {
         summary.notes.push(format!(
-            "the desired capacity of {name} changes from {before} to {now}"
+            "the desired capacity of {name} changes from {before} to {stored}"
         ));
     }
 }
@@ -133,7 +130,7 @@ pub(super) fn note_automation(
     let Resolution { pool, request, .. } = *resolution;
     if request.keep_until.is_none()
         && !resolution.keeps_membership()
-        && request.cause == ResizeCause::Operator
+        && resolution.cause == ResizeCause::Operator
     {
         summary.cautions.extend(autoscale_caution(pool));
     }
@@ -152,8 +149,8 @@ pub(super) fn note_automation(
 
     // The new workers count towards the minimum, so the schedule needs fewer of its own.
     if let Some(name) = limits.raised_by.first()
-        && pool.resized_by_schedule
-        && request.cause == ResizeCause::Operator
+        && pool.is_resized_by_schedule()
+        && resolution.cause == ResizeCause::Operator
         && request.keep_until.is_none()
         && !resolution.incoming.is_empty()
     {
@@ -268,7 +265,6 @@ pub(super) fn evacuation_hint(pool: &Pool, worker: &ServerName) -> Hint {
 fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Option<Diagnostic> {
     let pool = resolution.pool;
     let total = resolution.installed_after();
-    let weights = CapacityWeights::of(desired);
     let shortfall_without =
         |worker: &WorkerOption<'_>| desired.saturating_sub(total.saturating_sub(worker.capacity));
     let closest = resolution
@@ -276,7 +272,10 @@ fn suggest_closest_removal(resolution: &Resolution<'_>, desired: Capacity) -> Op
         .iter()
         .filter(|worker| worker.member && !pool.is_control_plane(worker.name))
         .filter(|worker| shortfall_without(worker) != Capacity::default())
-        .min_by_key(|worker| (weights.score(shortfall_without(worker)), worker.name))?;
+        .min_by_key(|worker| {
+            let left = desired.saturating_sub(shortfall_without(worker));
+            (deviation(left, desired), worker.name)
+        })?;
 
     let left = total.saturating_sub(closest.capacity);
     let mut unmet = Vec::new();

@@ -1,6 +1,9 @@
 //! Derives the membership change, the pool's record and the steps from the selected workers.
 
-use pooldeck_model::{Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, shell, suggest};
+use pooldeck_model::{
+    Capacity, Hint, Pool, Role, ServerName, SizeChange, hint, pool::target::ResizeCause, shell,
+    suggest,
+};
 
 use super::{
     Resize, stored_size,
@@ -14,7 +17,7 @@ use crate::plan::{
     pods::PodImpact,
     sizing::{
         candidates::Survey,
-        select::{self, WorkerOption},
+        worker_option::{self, WorkerOption},
     },
 };
 
@@ -23,6 +26,8 @@ pub(super) struct Resolution<'a> {
     /// The pool before the change.
     pub pool: &'a Pool,
     pub request: &'a Resize,
+    /// The request's cause, unless `stored_size::cause` finds that it acts for a schedule.
+    pub cause: ResizeCause,
     /// `None` if the request gives no size.
     pub totals: Option<ResizeTotals>,
     /// All workers after the change.
@@ -73,17 +78,6 @@ impl<'a> Resolution<'a> {
             .map(|worker| worker.name.clone())
             .collect();
 
-        let removes_own = outgoing.iter().any(|name| !pool.loans.contains_key(name));
-        if removes_own && pool.are_all_borrowed(workers.iter().map(|worker| worker.name)) {
-            return Err(PlanError::precondition(
-                format!(
-                    "pool \"{}\" would have only borrowed workers, so it could not return them",
-                    pool.name
-                ),
-                "keep one of its own workers, or first return the borrowed ones with `pooldeck server move`",
-            ));
-        }
-
         // `--cores 8` may be a typo for `--cores +8`, so it needs `--shrink` to remove anything.
         let totals = ResizeTotals::of(pool, request);
         let removes_unnamed = outgoing.iter().any(|name| !request.remove.contains(name));
@@ -104,6 +98,7 @@ impl<'a> Resolution<'a> {
         Ok(Self {
             pool,
             request,
+            cause: request.cause,
             totals,
             workers,
             incoming,
@@ -147,19 +142,19 @@ impl<'a> Resolution<'a> {
         match &self.totals {
             Some(totals) if totals.others_follow => totals.to_store(self.pool, self.request, after),
             Some(totals) => totals.desired,
-            // Automation and loans leave the desired size in the record, but do not aim for it.
+            // Automation leaves the desired size in the record, but does not aim for it.
             None => stored.min(after),
         }
     }
 
     /// Returns the pool's capacity after the change, with usable memory.
     pub fn capacity_after(&self) -> Capacity {
-        select::usable_total(&self.workers)
+        worker_option::usable_total(&self.workers)
     }
 
     /// Returns the pool's capacity after the change, with installed memory.
     pub fn installed_after(&self) -> Capacity {
-        select::total(&self.workers)
+        worker_option::total(&self.workers)
     }
 
     /// Returns the leaving worker if it is the only change, and the request gives no size.

@@ -3,14 +3,14 @@
 //! This module decides which servers are *fixed*, and so part of every solution, and which are
 //! *movable*: spares that may join and members that may leave. `plan::sizing` does the search.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use pooldeck_model::{Capacity, Pool, Role, ServerName, pool::fit::Fit, shell};
 
 use super::{
     Resize, decrease,
     resolution::{Resolution, removes_everything},
-    totals::ResizeTotals,
+    totals::{self, ResizeTotals},
 };
 use crate::plan::{
     NearMatch, PlanContext, PlanError,
@@ -18,23 +18,42 @@ use crate::plan::{
     format,
     pods::{
         PodCapacity,
-        risk::{self, Certainty, JointRisk},
+        risk::{JointRisk, RemovalCosts},
     },
-    procedures::warm,
-    scheduler::Cluster,
     sizing::{
         candidates::Survey,
-        closest,
-        combinations::is_within,
-        placement::{self, worker_option},
-        select::{self, CapacityWeights, WorkerOption},
-        workers::{self, WorkerQuery},
+        placement,
+        select::DrainSimulator,
+        surplus,
+        worker_option::{self, WorkerOption},
+        workers::{self, WorkerQuery, WorkerSelection},
     },
 };
 
-/// Limits the other selections that a shrink tries, times the pool's members. Each takes a simulated drain.
-const RETRY_BUDGET: usize = 200;
-const MIN_RETRIES: usize = 2;
+/// Limits the selections that a shrink compares, times the size of the cluster in pods. Each can take a
+/// simulated drain. A pool of eight workers with a few pods each compares all.
+const ATTEMPT_BUDGET: usize = 25_000;
+const PODS_PER_NODE: usize = 10;
+const MIN_ATTEMPTS: usize = 3;
+
+/// Returns whether the request lets the selection remove workers.
+fn may_remove(pool: &Pool, request: &Resize) -> bool {
+    ResizeTotals::of(pool, request).is_some_and(|totals| totals.shrinks)
+        || (request.fit.is_some() && request.shrink)
+}
+
+/// Measures the pool's workers, unless the request leaves no choice among them.
+pub(super) fn removal_costs<'a>(
+    context: &PlanContext<'a>,
+    pool: &Pool,
+    request: &Resize,
+) -> RemovalCosts<'a> {
+    if may_remove(pool, request) {
+        RemovalCosts::of(context, pool)
+    } else {
+        RemovalCosts::default()
+    }
+}
 
 /// Classifies the servers outside pools, and excludes those that this resize may not add.
 pub(super) fn survey<'a>(context: &PlanContext<'a>, pool: &Pool, request: &Resize) -> Survey<'a> {
@@ -115,11 +134,16 @@ pub(super) struct Selector<'s, 'a> {
     pub request: &'a Resize,
     pub survey: &'s Survey<'a>,
     pub pod_capacity: &'s PodCapacity<'a>,
+    pub costs: &'s RemovalCosts<'a>,
+    /// The only workers that may leave, if the operator has already seen a selection.
+    pub previewed: Option<&'s BTreeSet<ServerName>>,
 }
 
 /// The selected change and its predicted effect on pods.
 pub(super) struct Selection<'a> {
     pub resolution: Resolution<'a>,
+    /// Says in one line why a size has selected those servers.
+    pub reason: Option<String>,
     pub near_match: Option<NearMatch>,
     /// `None` unless a size has selected workers to remove, and drains are simulated.
     pub risk: Option<JointRisk>,
@@ -131,24 +155,21 @@ impl<'a> Selector<'_, 'a> {
     /// Selects the workers after the resize. Named servers always take precedence.
     pub fn select(&self) -> Result<Selection<'a>, PlanError> {
         let Self {
+            context,
             pool,
             request,
             survey,
             ..
         } = *self;
         let totals = ResizeTotals::of(pool, request);
-        let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks)
-            || (request.fit.is_some() && request.shrink);
+        let shrinks = may_remove(pool, request);
         let only_gpus = totals.as_ref().is_some_and(|totals| totals.only_gpus);
 
-        // The model of the scheduler is needed only to compare removals.
-        let cluster = match self.context.observed.pools.get(&pool.name) {
-            Some(status) if shrinks => Some(Cluster::new(status, &[])),
-            _ => None,
-        };
-
-        let members = self.member_options(cluster.as_ref());
-        let spares = survey.candidates.iter().map(worker_option);
+        // Of equal servers, the last member leaves and the first spare joins.
+        let mut members = self.member_options();
+        members.reverse();
+        let spares = survey.candidates.iter();
+        let spares = spares.map(|spare| placement::worker_option(context, Some(pool), spare));
         let (fixed, mut movable): (Vec<_>, Vec<_>) =
             members.into_iter().chain(spares).partition(|worker| {
                 if request.add.contains(worker.name) {
@@ -162,9 +183,14 @@ impl<'a> Selector<'_, 'a> {
         }
 
         let desired = totals.map_or_else(Capacity::default, |totals| totals.desired);
+        let simulator = DrainSimulator {
+            simulate: &|moved| self.simulate_drain(&fixed, moved),
+            attempts: self.attempts(),
+        };
         let query = WorkerQuery {
             desired,
-            shrinks,
+            decrease: shrinks.then(|| totals::amount_to_remove(pool, request)),
+            simulator: (shrinks && context.simulates_drains).then_some(&simulator),
             fixed: &fixed,
             movable: &movable,
             accept_less: request.accept_less,
@@ -176,21 +202,29 @@ impl<'a> Selector<'_, 'a> {
             },
         };
 
-        if let Some(fit) = request.fit {
-            let selection = workers::choose_to_fit(self.pod_capacity, fit, &fixed, &movable)
-                .map_err(|pods| self.shortage(&query, None, Some((fit, pods))))?;
-            return Ok(Selection {
-                resolution: Resolution::new(pool, request, selection.workers)?,
-                near_match: selection.near_match,
-                risk: None,
-                mismatch: None,
-            });
-        }
+        let WorkerSelection {
+            workers,
+            reason,
+            risk,
+            near_match,
+            ..
+        } = match request.fit {
+            Some(fit) => workers::choose_to_fit(self.pod_capacity, fit, &fixed, &movable)
+                .map_err(|pods| self.shortage(&query, None, Some((fit, pods))))?,
+            None => workers::choose(&query)
+                .map_err(|near_match| self.shortage(&query, near_match, None))?,
+        };
 
-        let first = self.choose(&query)?;
-        let mut selection = self.find_safer(&query, &first).unwrap_or(first);
-        selection.mismatch = closest::explain_surplus(&query, &selection.resolution.workers);
-        Ok(selection)
+        Ok(Selection {
+            mismatch: surplus::explain(&query, &workers).filter(|_| request.fit.is_none()),
+            resolution: Resolution::new(pool, request, workers)?,
+            reason: match self.previewed {
+                Some(_) => Some("selected as in the preview".to_owned()),
+                None => reason,
+            },
+            near_match,
+            risk,
+        })
     }
 
     /// Like [`Self::select`], but also compares a shrink with the amount that it was to remove.
@@ -228,7 +262,7 @@ impl<'a> Selector<'_, 'a> {
             return Ok(());
         }
         if self
-            .member_options(None)
+            .member_options()
             .iter()
             .all(|worker| worker.unschedulable)
         {
@@ -247,144 +281,44 @@ impl<'a> Selector<'_, 'a> {
 
     /// Returns the workers that this request may select for removal.
     pub fn removable_workers(&self) -> Vec<WorkerOption<'a>> {
-        let mut workers = self.member_options(None);
+        let mut workers = self.member_options();
         workers.retain(|worker| {
             !self.request.add.contains(worker.name) && !self.must_stay(worker, false)
         });
         workers
     }
 
-    /// Selects the workers for a size, and assesses the removal of those that it leaves out.
-    fn choose(&self, query: &WorkerQuery<'_, 'a>) -> Result<Selection<'a>, PlanError> {
-        let Self {
-            context,
-            pool,
-            request,
-            survey,
-            ..
-        } = *self;
-        let mut selection =
-            closest::choose(query).map_err(|near_match| self.shortage(query, near_match, None))?;
-
-        // Of comparable spares, take those that join sooner.
-        warm::prefer(
-            &mut selection,
-            pool,
-            &survey.candidates,
-            &request.add,
-            query.desired,
-        );
-
-        let resolution = Resolution::new(pool, request, selection.workers)?;
-        let leaving = &resolution.outgoing;
-        let has_choice = leaving.iter().any(|name| !request.remove.contains(name));
-        let risk = if has_choice && context.simulates_drains {
-            JointRisk::of(context, pool, leaving, &resolution.joining())
-        } else {
-            None
-        };
-
-        Ok(Selection {
-            resolution,
-            near_match: selection.near_match,
-            risk,
-            mismatch: None,
-        })
-    }
-
-    /// Returns a safer selection than `first`, if its pods are not certain to fit and one is found.
-    ///
-    /// Workers that are safe to remove one by one may not be together, such as the only two with a
-    /// label. So this selects again, each time keeping one more of the workers that would leave.
-    fn find_safer(
+    /// Predicts the drain if the `moved` servers join or leave, as well as the named ones.
+    fn simulate_drain(
         &self,
-        query: &WorkerQuery<'_, 'a>,
-        first: &Selection<'a>,
-    ) -> Option<Selection<'a>> {
-        let first_risk = first.risk.as_ref()?;
-        if first_risk.certainty == Certainty::Certain {
-            return None;
-        }
+        fixed: &[WorkerOption<'a>],
+        moved: &[WorkerOption<'a>],
+    ) -> Option<JointRisk> {
+        let selected = moved.iter().filter(|server| server.member);
+        let mut leaving: Vec<_> = selected.map(|server| server.name).collect();
+        leaving.extend(&self.request.remove);
+        leaving.sort_unstable();
 
-        let mut seen = BTreeSet::new();
-        let mut keep_one_more = |kept: &BTreeSet<ServerName>, risk: &JointRisk| -> VecDeque<_> {
-            risk.worst_first
-                .iter()
-                .filter(|name| !self.request.remove.contains(*name))
-                .map(|name| kept.iter().chain([name]).cloned().collect::<BTreeSet<_>>())
-                .filter(|more| seen.insert(more.clone()))
-                .collect()
-        };
-
-        let mut best = None;
-        let mut best_rank = first_risk.rank();
-        let mut untried = keep_one_more(&BTreeSet::new(), first_risk);
-        for _ in 0..(RETRY_BUDGET / self.pool.members.len()).max(MIN_RETRIES) {
-            let Some(kept) = untried.pop_front() else {
-                break;
-            };
-            let (mut fixed, movable): (Vec<_>, Vec<_>) = query
-                .movable
-                .iter()
-                .copied()
-                .partition(|worker| kept.contains(worker.name));
-            fixed.extend(query.fixed);
-
-            let Ok(other) = self.choose(&WorkerQuery {
-                fixed: &fixed,
-                movable: &movable,
-                ..*query
-            }) else {
-                continue;
-            };
-            let Some(risk) = &other.risk else {
-                continue;
-            };
-
-            let mut next = keep_one_more(&kept, risk);
-            if risk.rank() >= best_rank || !can_replace(query, &first.resolution, &other.resolution)
-            {
-                untried.append(&mut next);
-                continue;
-            }
-            if risk.certainty == Certainty::Certain {
-                return Some(other);
-            }
-
-            // Build on an improvement before trying anything else.
-            next.append(&mut untried);
-            untried = next;
-            best_rank = risk.rank();
-            best = Some(other);
-        }
-        best
+        let spares = fixed.iter().chain(moved).filter(|server| !server.member);
+        let joining: Vec<_> = spares.map(|spare| (spare.name, spare.usable)).collect();
+        JointRisk::of(self.context, self.pool, self.costs, &leaving, &joining)
     }
 
-    /// Returns the members that run workloads and are not removed by name. With a `cluster`, each
-    /// is rated by the pods that its removal would disrupt.
-    fn member_options(&self, cluster: Option<&Cluster<'_>>) -> Vec<WorkerOption<'a>> {
-        let status = self.context.observed.pools.get(&self.pool.name);
-        let risks = cluster.map(risk::removal_risks).unwrap_or_default();
+    /// Returns how many selections a shrink may compare.
+    fn attempts(&self) -> usize {
+        let names = self.pool.members.keys();
+        let pods = names.map(|name| self.costs.of_node(name.as_str()).pods as usize);
+        let size: usize = pods.map(|pods| pods + PODS_PER_NODE).sum();
+        (ATTEMPT_BUDGET / size.max(1)).max(MIN_ATTEMPTS)
+    }
 
-        let mut options = Vec::new();
-        for (name, usable) in self.pool.workload_nodes() {
-            if self.request.remove.contains(name) {
-                continue;
-            }
-
-            let node = status.and_then(|status| status.nodes.get(name.as_str()));
-            options.push(WorkerOption {
-                name,
-                capacity: self.pool.members[name].installed_capacity(),
-                usable,
-                zone: self.context.zone(name),
-                member: true,
-                is_restricted: false,
-                unschedulable: node.is_some_and(|node| !node.is_schedulable()),
-                disrupted_pods: risks.get(name.as_str()).copied().unwrap_or(0),
-            });
-        }
-        options
+    /// Returns the members that run workloads and are not removed by name.
+    fn member_options(&self) -> Vec<WorkerOption<'a>> {
+        self.pool
+            .workload_nodes()
+            .filter(|(name, _)| !self.request.remove.contains(*name))
+            .map(|(name, _)| WorkerOption::member(self.context, self.pool, name, self.costs))
+            .collect()
     }
 
     /// Returns whether a shrink must not select this member. `only_gpus` is set if the request
@@ -397,9 +331,15 @@ impl<'a> Selector<'_, 'a> {
             ..
         } = *self;
         let name = member.name;
+        if self
+            .previewed
+            .is_some_and(|leaving| !leaving.contains(name))
+        {
+            return true;
+        }
 
-        // A worker that is borrowed or in maintenance is removed only by name.
-        if context.fleet.maintenance(name, context.now).is_some() || pool.loans.contains_key(name) {
+        // A worker that is in maintenance is removed only by name.
+        if context.fleet.maintenance(name, context.now).is_some() {
             return true;
         }
 
@@ -440,7 +380,7 @@ impl<'a> Selector<'_, 'a> {
             desired: query.desired,
             base: query.base,
             servers: all.clone().filter(|worker| !worker.member).count(),
-            available: select::total(all),
+            available: worker_option::total(all),
             excluded: self.survey.excluded.clone(),
             new_pool: false,
             fits_on_control_planes: false,
@@ -448,47 +388,4 @@ impl<'a> Selector<'_, 'a> {
             fit,
         }))
     }
-}
-
-/// Returns whether `other` answers `query` well enough to be taken instead of `first`.
-fn can_replace(
-    query: &WorkerQuery<'_, '_>,
-    first: &Resolution<'_>,
-    other: &Resolution<'_>,
-) -> bool {
-    if other.incoming.len() > first.incoming.len() {
-        return false;
-    }
-
-    // A shrink keeps no worker that it does not need, and removes unschedulable ones first.
-    let surplus = other.installed_after().saturating_sub(query.desired);
-    for worker in query.movable {
-        let stays = worker.member && !other.outgoing.contains(worker.name);
-        let should_leave = surplus.covers(worker.capacity)
-            || (worker.unschedulable && first.outgoing.contains(worker.name));
-        if stays && should_leave {
-            return false;
-        }
-    }
-
-    // A much smaller shrink is for the operator to choose. The preview offers it.
-    let removed = |change: &Resolution<'_>| {
-        let before = change.pool.installed_capacity();
-        before
-            .saturating_sub(change.installed_after())
-            .only_resources_of(query.desired)
-    };
-    if !is_within(
-        closest::FAR_PERCENT,
-        removed(other).min(removed(first)),
-        removed(first),
-    ) {
-        return false;
-    }
-
-    // Draining more servers is worthwhile only if that comes about as close to the size.
-    let weights = CapacityWeights::of(query.desired);
-    let tolerated = workers::near_match_floor(other.installed_after());
-    other.outgoing.len() <= first.outgoing.len()
-        || weights.score(tolerated) <= weights.score(first.installed_after())
 }

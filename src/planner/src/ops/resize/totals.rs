@@ -45,7 +45,7 @@ impl ResizeTotals {
 
         // These apply to the dimensions that the request omits. An existing shortfall in one of
         // them stays in the record, but this resize does not make it up.
-        let mut default_stored = pool.base_size_with_borrowed();
+        let mut default_stored = pool.base_size().minimum();
         let mut default_desired = default_stored.min(current);
         if only_gpus {
             // Only GPU servers leave, and their cores and memory leave with them.
@@ -76,8 +76,13 @@ impl ResizeTotals {
     }
 
     /// Returns the desired capacity for the pool's record, given its capacity `after` the resize.
+    ///
+    /// An omitted resource falls with a named one, even if the pool grows. A pool that wants 24 cores and
+    /// 96 GiB may be down to 8 cores for the night. After `--cores 16`, it wants 64 GiB.
     pub fn to_store(&self, pool: &Pool, request: &Resize, after: Capacity) -> Capacity {
-        if !self.others_follow {
+        let named = requested_capacity(pool, request, Capacity::default()).with_gpus(0);
+        let lowers_base = !named.covers(pool.base_size().minimum().only_resources_of(named));
+        if !self.others_follow && !lowers_base {
             return self.stored;
         }
         requested_capacity(pool, request, self.stored.min(after))
@@ -215,7 +220,7 @@ pub(super) fn requested_decrease(pool: &Pool, request: &Resize) -> Capacity {
 
     // Servers are whole, so a pool is larger than its last request. Repeating that request must not
     // remove the surplus, and neither must a request that adds another resource.
-    let previous = pool.base_size_with_borrowed();
+    let previous = pool.base_size().minimum();
     let is_repeated = requested_capacity(pool, request, previous) == previous;
     let mut decrease = current.saturating_sub(totals);
     if is_repeated || !current.covers(totals) {

@@ -21,7 +21,7 @@ use pooldeck_model::{
 use super::{Concern, WorkloadImpact, WorkloadResult};
 use crate::plan::{
     format::list,
-    scheduler::{Cluster, Forecast, NodeFate},
+    scheduler::{Cluster, Forecast, NodeFate, Prediction},
 };
 
 /// How many Services a workload's row names.
@@ -130,9 +130,31 @@ impl<'c, 'a> Availability<'c, 'a> {
 
     /// Returns the outages that removing one node causes, by workload.
     pub fn outages_without(&self, node: &str) -> Vec<(&'a Workload, Concern)> {
-        let forecast = self.cluster.drain_bounds(&[node], NodeFate::Deleted);
+        self.outages(node, &self.cluster.drain_bounds(&[node], NodeFate::Deleted))
+    }
+
+    /// Like [`Self::outages_without`], but assumes that each pod finds a node, which is much quicker.
+    pub fn outages_if_pods_fit(&self, node: &str) -> Vec<(&'a Workload, Concern)> {
+        let placed = self.cluster.status.nodes.get(node).map(|node| &node.placed);
+        let predictions = placed.into_iter().flatten().map(|&(id, pods)| {
+            let prediction = Prediction {
+                pods,
+                rescheduled: pods,
+                unschedulable: 0,
+                reason: None,
+            };
+            (id, prediction)
+        });
+        let forecast = Forecast {
+            predictions: predictions.collect(),
+            min_pending: 0,
+        };
+        self.outages(node, &forecast)
+    }
+
+    fn outages(&self, node: &str, forecast: &Forecast) -> Vec<(&'a Workload, Concern)> {
         let mut workloads = BTreeMap::new();
-        self.assess(&[node], &forecast, &mut workloads);
+        self.assess(&[node], forecast, &mut workloads);
 
         let mut outages = Vec::new();
         for (workload, impact) in workloads {

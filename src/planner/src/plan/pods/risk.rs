@@ -1,4 +1,4 @@
-//! Ranks workers by the harm that removing them would do.
+//! Measures the harm that removing workers does to workloads, as a weighted number of pods.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -6,54 +6,105 @@ use pooldeck_model::{Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName
 use serde::{Deserialize, Serialize};
 
 use super::{
-    availability::Availability, losses::Loss, new_node::new_node, replacement::EvictedPods,
+    WorkloadResult, availability::Availability, losses::Loss, new_node::new_node,
+    replacement::EvictedPods,
 };
 use crate::plan::{
     PlanContext, format,
     scheduler::{Cluster, NodeFate, Reason},
 };
 
-/// A pod that does not return as it was weighs as much as this many pods that lose ephemeral data.
-/// So does one whose annotation asks that it is not evicted.
-pub(crate) const OUTAGE_WEIGHT: usize = 100;
+/// The weight of a pod that does not return as it was, blocks the drain, or asks not to be evicted.
+const FAILURE: u64 = 1000;
 
-/// Draining every node in turn takes quadratic time, so larger clusters get a cheaper estimate.
-pub(crate) const MAX_SIMULATED_NODES: usize = 100;
+/// The weight of a pod that loses ephemeral data.
+const DATA_LOSS: u64 = 100;
 
-/// How many workers are examined for outages before none is suggested in place of a harmful one.
+/// The weight of an outage until a new pod is Ready, of work that starts again, or of a doubt.
+const DISRUPTION: u64 = 10;
+
+/// The weight of a node whose pods are likely to fit elsewhere, but not certain to.
+const LIKELY: u64 = 1;
+
+/// How many workers are simulated before none is suggested in place of a harmful one.
 const MAX_ALTERNATIVES: usize = 10;
 
-/// Returns, by node, the weighted number of pods that removing it alone would harm. Zero is safe.
-pub fn removal_risks<'a>(cluster: &Cluster<'a>) -> BTreeMap<&'a str, usize> {
-    let status = cluster.status;
-    let estimate = (status.nodes.len() > MAX_SIMULATED_NODES).then(|| cluster.stranded_pods());
-
-    let risks = status.nodes.iter().map(|(name, node)| {
-        let scheduling = match &estimate {
-            Some(stranded) => stranded
-                .get(name.as_str())
-                .map_or(0, |pods| *pods as usize * OUTAGE_WEIGHT),
-            None => scheduling_risk(cluster, name),
-        };
-        (
-            name.as_str(),
-            scheduling + eviction_risk(status, name, node),
-        )
-    });
-    risks.collect()
+/// What removing one node alone costs.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RemovalCost {
+    /// The weight of the pods that the eviction itself harms.
+    eviction: u64,
+    /// The pods that no other node has room for.
+    stranded: u32,
+    /// All pods that are evicted.
+    pub pods: u32,
 }
 
-/// Weighs the pods that an eviction harms, or that delay a drain. An uninspected node counts as one outage.
-fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> usize {
+impl RemovalCost {
+    /// Returns the weighted number of harmed pods. A simulated drain may find more.
+    pub fn harm(self) -> u64 {
+        self.eviction + u64::from(self.stranded) * FAILURE
+    }
+}
+
+/// The [`RemovalCost`] of each node of a pool.
+#[derive(Debug, Default)]
+pub struct RemovalCosts<'a>(BTreeMap<&'a str, RemovalCost>);
+
+impl<'a> RemovalCosts<'a> {
+    /// Measures the nodes of `pool`. There are none if its cluster was not observed.
+    pub fn of(context: &PlanContext<'a>, pool: &Pool) -> Self {
+        let Some(status) = context.observed.pools.get(&pool.name) else {
+            return Self::default();
+        };
+        let cluster = Cluster::new(status, &[]);
+        let stranded = cluster.stranded_pods();
+        let availability = Availability::new(&cluster, pool.patching.replace_first);
+
+        let costs = status.nodes.iter().map(|(name, node)| {
+            let evicted = status.pods_on(node).filter(|(pod, _)| pod.is_evictable());
+            let cost = RemovalCost {
+                eviction: eviction_risk(status, name, node) + outage_risk(&availability, name),
+                stranded: stranded.get(name.as_str()).copied().unwrap_or(0),
+                pods: evicted.map(|(_, count)| count).sum(),
+            };
+            (name.as_str(), cost)
+        });
+        Self(costs.collect())
+    }
+
+    /// Returns the cost of a node, which is zero if the cluster has none of that name.
+    pub fn of_node(&self, name: &str) -> RemovalCost {
+        self.0.get(name).copied().unwrap_or_default()
+    }
+}
+
+/// Weighs the workloads that are down while `node` is drained.
+fn outage_risk(availability: &Availability<'_, '_>, node: &str) -> u64 {
+    let mut weights = BTreeMap::<_, u64>::new();
+    for (workload, concern) in availability.outages_if_pods_fit(node) {
+        let weight = match concern.result {
+            result if result.is_failure() => FAILURE,
+            WorkloadResult::Interrupted => DISRUPTION,
+            _ => 0,
+        };
+        let worst = weights.entry(workload).or_default();
+        *worst = weight.max(*worst);
+    }
+    weights.values().sum()
+}
+
+/// Weighs the pods that an eviction harms, or that delay a drain. An uninspected node counts as one failure.
+fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> u64 {
     let Some(pods) = &node.evictable else {
-        return OUTAGE_WEIGHT;
+        return FAILURE;
     };
 
-    let mut risk = pods.awaited.len();
+    let mut risk = pods.awaited.len() as u64 * DISRUPTION;
     for pod in &pods.named {
         let losses = Loss::of(pod, true, NodeFate::Deleted);
         let fails = losses.iter().any(|loss| loss.result().is_failure());
-        risk += if fails { OUTAGE_WEIGHT } else { 1 };
+        risk += if fails { FAILURE } else { DATA_LOSS };
     }
 
     // Without any check, a Job's pod is known to lose its progress, and an operator's to be uncertain.
@@ -61,10 +112,10 @@ fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> usize
     for (pod, count) in status.pods_on(node).filter(|(pod, _)| pod.is_evictable()) {
         let workload = &pod.workload;
         if workload.is_job() || !(workload.has_built_in_controller() || pod.belongs_to_node) {
-            risk += count as usize;
+            risk += u64::from(count) * DISRUPTION;
         }
         if pod.eviction_veto().is_some() {
-            risk += count as usize * OUTAGE_WEIGHT;
+            risk += u64::from(count) * FAILURE;
         }
         has_findings |= status
             .replacement_check(workload)
@@ -80,20 +131,10 @@ fn eviction_risk(status: &ClusterStatus, name: &str, node: &NodeStatus) -> usize
         .flat_map(EvictedPods::concerns)
     {
         if concern.result.is_failure() {
-            risk += concern.pods as usize * OUTAGE_WEIGHT;
+            risk += u64::from(concern.pods) * FAILURE;
         }
     }
     risk
-}
-
-/// Weighs the pods that stay Pending without `node`. Zero only if all are certain to reschedule.
-fn scheduling_risk(cluster: &Cluster<'_>, node: &str) -> usize {
-    let forecast = cluster.drain_bounds(&[node], NodeFate::Deleted);
-    let is_at_risk = forecast
-        .predictions
-        .values()
-        .any(|prediction| prediction.reason.is_some());
-    forecast.min_pending as usize * OUTAGE_WEIGHT + usize::from(is_at_risk)
 }
 
 /// Whether all evicted pods find a node, best first.
@@ -108,10 +149,10 @@ pub(crate) enum Certainty {
 /// The risk of removing several workers together.
 pub(crate) struct JointRisk {
     pub certainty: Certainty,
-    /// How many pods stay Pending at least.
-    pending: u32,
     /// The weight of the pods that the eviction itself harms.
-    pub eviction: usize,
+    pub eviction: u64,
+    /// That, and the weight of the pods that may find no node.
+    pub harm: u64,
     /// The leaving workers, starting with the one that has the most pods at risk.
     pub worst_first: Vec<ServerName>,
 }
@@ -121,7 +162,8 @@ impl JointRisk {
     pub fn of(
         context: &PlanContext<'_>,
         pool: &Pool,
-        leaving: &[ServerName],
+        costs: &RemovalCosts<'_>,
+        leaving: &[&ServerName],
         joining: &[(&ServerName, Capacity)],
     ) -> Option<Self> {
         let status = context.observed.pools.get(&pool.name)?;
@@ -129,51 +171,52 @@ impl JointRisk {
             .iter()
             .map(|worker| new_node(context, pool, *worker))
             .collect();
-        let names: Vec<_> = leaving.iter().map(ServerName::as_str).collect();
+        let names: Vec<_> = leaving.iter().map(|name| name.as_str()).collect();
         let forecast = Cluster::new(status, &joining).drain(&names, NodeFate::Deleted);
 
         let mut certainty = Certainty::Certain;
         let mut eviction = 0;
+        let mut scheduling = u64::from(forecast.min_pending) * FAILURE;
         let mut ranked = Vec::new();
         for name in leaving {
             let Some(node) = status.nodes.get(name.as_str()) else {
                 continue;
             };
-            eviction += eviction_risk(status, name.as_str(), node);
-            if node.evictable.is_none() {
-                certainty = Certainty::Doubtful;
-            }
+            eviction += costs.of_node(name.as_str()).eviction;
 
+            let mut of_node = match node.evictable {
+                Some(_) => Certainty::Certain,
+                None => Certainty::Doubtful,
+            };
             let mut at_risk = 0;
             for (id, count) in &node.placed {
                 let prediction = forecast.predictions.get(id);
                 let (result, weight) = match prediction.and_then(|found| found.reason.as_ref()) {
                     None => continue,
-                    Some(Reason::Likely) => (Certainty::Likely, 1),
-                    Some(Reason::Unschedulable(_)) => (Certainty::Doubtful, OUTAGE_WEIGHT),
-                    Some(_) => (Certainty::Doubtful, 1),
+                    Some(Reason::Likely) => (Certainty::Likely, LIKELY),
+                    Some(Reason::Unschedulable(_)) => (Certainty::Doubtful, FAILURE),
+                    Some(_) => (Certainty::Doubtful, DISRUPTION),
                 };
-                certainty = certainty.max(result);
-                at_risk += *count as usize * weight;
+                of_node = of_node.max(result);
+                at_risk += u64::from(*count) * weight;
             }
-            ranked.push((Reverse(at_risk), name));
+
+            scheduling += match of_node {
+                Certainty::Certain => 0,
+                Certainty::Likely => LIKELY,
+                Certainty::Doubtful => DISRUPTION,
+            };
+            certainty = certainty.max(of_node);
+            ranked.push((Reverse(at_risk), *name));
         }
         ranked.sort_unstable();
 
         Some(Self {
             certainty,
-            pending: forecast.min_pending,
             eviction,
+            harm: eviction + scheduling,
             worst_first: ranked.into_iter().map(|(_, name)| name.clone()).collect(),
         })
-    }
-
-    /// Returns a key by which the safer removal sorts first. Harm comes before certainty, so that no
-    /// data is given up to turn a likely result into a certain one.
-    pub fn rank(&self) -> (usize, Certainty) {
-        let doubt = usize::from(self.certainty == Certainty::Doubtful);
-        let harm = self.pending as usize * OUTAGE_WEIGHT + self.eviction + doubt;
-        (harm, self.certainty)
     }
 }
 
@@ -209,13 +252,12 @@ pub(crate) fn safer_removal(
         return None;
     }
 
-    let cluster = Cluster::new(status, &[]);
-    let risks = removal_risks(&cluster);
+    let costs = RemovalCosts::of(context, pool);
     let size = pool.members.get(server)?.capacity;
     let safe = pool.with_role(Role::Worker).filter(|(name, _)| {
         *name != server
             && is_healthy(status, name)
-            && risks.get(name.as_str()) == Some(&0)
+            && costs.of_node(name.as_str()).harm() == 0
             && !context.holds_replicas(name)
     });
     let mut safe: Vec<_> = safe.collect();
@@ -226,15 +268,10 @@ pub(crate) fn safer_removal(
         )
     });
 
-    let availability = Availability::new(&cluster, pool.patching.replace_first);
     let mut closest = safe.into_iter().take(MAX_ALTERNATIVES);
-    let (name, _) =
-        closest.find(|(name, _)| availability.outages_without(name.as_str()).is_empty())?;
-
-    // In a large cluster the risks are estimates, so confirm the choice with a full simulation.
-    if scheduling_risk(&cluster, name.as_str()) > 0 {
-        return None;
-    }
+    let (name, _) = closest.find(|(name, _)| {
+        JointRisk::of(context, pool, &costs, &[name], &[]).is_some_and(|risk| risk.harm == 0)
+    })?;
     Some(name.clone())
 }
 

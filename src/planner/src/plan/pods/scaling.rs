@@ -21,7 +21,7 @@ use crate::plan::{
     PlanContext,
     checks::stored_data,
     scheduler::{Cluster, NodeFate, Reason},
-    sizing::select::CapacityWeights,
+    sizing::rank,
 };
 
 /// Pods of a lower priority are expendable and never cause a scale-up.
@@ -171,13 +171,12 @@ fn best_trial(
             || gpu_pods(status, &trial.unplaced) < gpu_pods(status, unplaced)
     });
 
-    let weights = CapacityWeights::of(Capacity::default());
     justified.min_by_key(|trial| {
         let capacity = spares[trial.index].capacity;
         (
             total_pods(&trial.unplaced),
             capacity.gpus,
-            weights.score(capacity),
+            rank::score(capacity),
         )
     })
 }

@@ -26,7 +26,7 @@ use crate::plan::{
     format,
     pods::{self, PodImpact},
     script::env,
-    sizing::{candidates::Candidate, placement, select::CapacityWeights},
+    sizing::{candidates::Candidate, placement, rank},
 };
 
 /// Supported control-plane counts. An even count adds no etcd fault tolerance.
@@ -157,8 +157,7 @@ pub fn select<'s, 'a>(
         })
         .collect();
 
-    let weights = CapacityWeights::of(Capacity::default());
-    let size = |spare: &Candidate<'_>| weights.score(spare.capacity);
+    let size = |spare: &Candidate<'_>| rank::score(spare.capacity);
 
     // Quorum matters more than capacity, so the closest spares stand in if too few are large enough.
     eligible.sort_by_key(|spare| {

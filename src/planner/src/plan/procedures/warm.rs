@@ -1,10 +1,7 @@
 //! Warm spares: servers that already have the packages and images of a node.
 
-use std::collections::BTreeSet;
-
 use pooldeck_model::{
-    Capacity, Facts, FlannelRelease, Fleet, Pool, PoolName, Repos, ServerName,
-    pool::release::DEFAULT_VERSION,
+    Facts, FlannelRelease, Fleet, Pool, PoolName, Repos, ServerName, pool::release::DEFAULT_VERSION,
 };
 
 use crate::plan::{
@@ -14,11 +11,7 @@ use crate::plan::{
         repos::{ResolvedRepos, parse_version},
     },
     script::env,
-    sizing::{candidates::Candidate, placement::worker_option, select, workers::WorkerSelection},
 };
-
-/// Servers with the same cores are comparable if their memory differs by at most this much.
-const COMPARABLE_MEMORY_PERCENT: u64 = 5;
 
 /// What a server downloads before it can join.
 pub(crate) struct NodeSoftware<'a> {
@@ -107,63 +100,4 @@ pub fn pools(fleet: &Fleet, server: &ServerName, facts: &Facts) -> Option<Vec<Po
     let inventory = NodeSoftware::of_inventory(&fleet.servers.get(server)?.repos);
     let is_warm = !pools.is_empty() || inventory.is_ok_and(|software| software.is_installed(facts));
     is_warm.then_some(pools)
-}
-
-/// Replaces each selected spare, unless it is `named`, with a comparable one that joins sooner: a running one for
-/// one in standby, and a warm one for a cold one. The total never falls further short of `desired`.
-pub(crate) fn prefer<'a>(
-    selection: &mut WorkerSelection<'a>,
-    pool: &Pool,
-    candidates: &[Candidate<'a>],
-    named: &BTreeSet<ServerName>,
-    desired: Capacity,
-) {
-    let running = candidates.iter().filter(|spare| !spare.is_in_standby);
-    substitute(&mut selection.workers, running, named, desired);
-    let warm = candidates.iter().filter(|spare| spare.is_warm_for(pool));
-    substitute(&mut selection.workers, warm, named, desired);
-}
-
-/// Returns whether a server with the capacity `other` can stand in for one with `size`.
-const fn is_comparable(size: Capacity, other: Capacity) -> bool {
-    other.cores == size.cores
-        && other.gpus == size.gpus
-        && other.memory.0.abs_diff(size.memory.0) <= size.memory.0 / 100 * COMPARABLE_MEMORY_PERCENT
-}
-
-/// Replaces each selected spare that is neither `named` nor `preferred` with a comparable preferred
-/// one, from the same zone if possible.
-fn substitute<'a: 'c, 'c>(
-    workers: &mut [select::WorkerOption<'a>],
-    preferred: impl Iterator<Item = &'c Candidate<'a>>,
-    named: &BTreeSet<ServerName>,
-    desired: Capacity,
-) {
-    let (selected, mut unused): (Vec<_>, Vec<_>) = preferred
-        .map(worker_option)
-        .partition(|spare| workers.iter().any(|worker| worker.name == spare.name));
-    let mut total = select::total(&*workers);
-
-    for worker in workers.iter_mut() {
-        if worker.member
-            || named.contains(worker.name)
-            || selected.iter().any(|spare| spare.name == worker.name)
-        {
-            continue;
-        }
-
-        // An existing shortfall may remain, but must not grow.
-        let shortfall = desired.saturating_sub(total);
-        let others = total.saturating_sub(worker.capacity);
-        let comparable = unused.iter().enumerate().filter(|(_, spare)| {
-            is_comparable(worker.capacity, spare.capacity)
-                && (others + spare.capacity + shortfall).covers(desired)
-        });
-        if let Some((index, _)) = comparable.min_by_key(|(_, spare)| spare.zone != worker.zone) {
-            *worker = unused.remove(index);
-            total = others + worker.capacity;
-        }
-    }
-
-    workers.sort_unstable_by_key(|worker| worker.name);
 }

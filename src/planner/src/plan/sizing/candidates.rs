@@ -24,10 +24,6 @@ pub struct Candidate<'a> {
     /// The node IP.
     pub address: Ipv4Addr,
     pub facts: &'a Facts,
-    /// Whether only the pools of a scoped token may use it.
-    pub is_restricted: bool,
-    /// Whether it must be woken first.
-    pub is_in_standby: bool,
 }
 
 impl Candidate<'_> {
@@ -132,7 +128,7 @@ pub(crate) fn classify<'a>(
     let facts = status
         .and_then(|status| status.facts.as_ref())
         .ok_or_else(|| ServerState::Unknown("not probed yet".to_owned()))?;
-    check_eligible(fleet, server, facts, site).map_err(ServerState::Ineligible)
+    check_eligible(server, facts, site).map_err(ServerState::Ineligible)
 }
 
 /// Returns a member that must join again as a candidate, or the reason why it is none. Unless it still
@@ -156,12 +152,11 @@ pub(crate) fn rejoining<'a>(
         return Err(state.to_string());
     }
 
-    check_eligible(fleet, server, facts, site)
+    check_eligible(server, facts, site)
 }
 
 /// Checks the node requirements that apply to every pool.
 fn check_eligible<'a>(
-    fleet: &Fleet,
     server: &'a Server,
     facts: &'a Facts,
     site: &Site,
@@ -192,8 +187,6 @@ fn check_eligible<'a>(
     }
 
     Ok(Candidate {
-        is_restricted: fleet.tenancies.contains_key(&server.name),
-        is_in_standby: fleet.is_in_standby(&server.name),
         server,
         machine,
         capacity: facts.capacity,

@@ -6,7 +6,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use pooldeck_model::Capacity;
 
-use super::select::WorkerOption;
+use super::worker_option::WorkerOption;
 
 /// The most combinations to try. A fleet has few models of server, so only an amount of hundreds of
 /// servers needs more.
@@ -19,12 +19,11 @@ pub(crate) struct Combination {
     pub servers: Vec<usize>,
     /// With installed memory.
     pub total: Capacity,
-    pub disrupted_pods: usize,
 }
 
 /// Returns the best combination for each total up to `amount`, and for the first totals above it.
 ///
-/// The best one disrupts the fewest pods, then has the fewest servers. Only servers that are
+/// The best one has the fewest servers. Only servers that are
 /// `eligible` are used. Returns `None` if there are too many totals.
 pub(crate) fn around(
     amount: Capacity,
@@ -51,21 +50,12 @@ pub(crate) fn around(
             .filter(|known| !known.total.covers(amount))
         {
             let total = smaller.total + server.capacity;
-            let disrupted_pods = smaller.disrupted_pods + server.disrupted_pods;
-            let is_better = by_total.get(&key(total)).is_none_or(|known| {
-                (disrupted_pods, smaller.servers.len() + 1)
-                    < (known.disrupted_pods, known.servers.len())
-            });
+            let is_better = by_total
+                .get(&key(total))
+                .is_none_or(|known| smaller.servers.len() + 1 < known.servers.len());
             if is_better {
                 let servers = smaller.servers.iter().copied().chain([index]).collect();
-                improvements.push((
-                    key(total),
-                    Combination {
-                        servers,
-                        total,
-                        disrupted_pods,
-                    },
-                ));
+                improvements.push((key(total), Combination { servers, total }));
             }
         }
         by_total.extend(improvements);
@@ -86,7 +76,6 @@ pub(crate) fn largest_first(servers: &[WorkerOption<'_>]) -> Vec<Combination> {
     for (index, server) in by_size {
         next.servers.push(index);
         next.total = next.total + server.capacity;
-        next.disrupted_pods += server.disrupted_pods;
         combinations.push(next.clone());
     }
     combinations

@@ -1,4 +1,4 @@
-//! Predicts which servers each pool will have at a later time, from its schedules and loans.
+//! Predicts which servers each pool will have at a later time, from its schedules.
 //!
 //! It makes the captain's changes on a copy of the fleet, in the order of their times, and selects the
 //! servers with [`Scaling`] as the captain does. A pool therefore keeps what it got first.
@@ -14,10 +14,11 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     AutomationMode, Capacity, Fleet, Member, NodeStatus, Pool, PoolName, Role, ServerName,
+    pool::target::{Adjustment, AdjustmentKind},
 };
 
 use super::{
-    lending, placement,
+    offers, placement,
     scaling::{self, Scaling},
     workers::{Budget, Worker},
 };
@@ -136,14 +137,13 @@ impl<'a> Forecast<'a> {
         simulation
     }
 
-    /// Returns the times in `range` at which a limit changes, or a loan or maintenance ends.
+    /// Returns the times in `range` at which a limit changes, or maintenance ends.
     fn change_times(&self, range: Range<Timestamp>) -> BTreeSet<Timestamp> {
         let fleet = self.context.fleet;
         let maintenance = fleet.maintenance_windows.values();
         let mut times: BTreeSet<_> = maintenance.map(|window| window.note.until).collect();
 
         for pool in fleet.pools.values() {
-            times.extend(pool.loans.values().map(|loan| loan.until));
             for schedule in pool.schedules.values() {
                 for period in schedule.periods(range.start..range.end + schedule.lead) {
                     times.extend([period.start, period.end]);
@@ -192,7 +192,6 @@ fn measure<'a>(context: &PlanContext<'a>, pool: &'a Pool) -> PodCapacity<'a> {
 
 /// One change that the captain would make to a pool.
 enum Change {
-    EndLoan(ServerName),
     Remove(ServerName),
     Add(Vec<ServerName>),
 }
@@ -213,13 +212,15 @@ impl<'a> Simulation<'a> {
         let mut copy = fleet.clone();
         for pool in copy.pools.values_mut() {
             if pool.automation.autoscale == AutomationMode::Auto
-                && !pool.resized_by_schedule
+                && !pool.is_resized_by_schedule()
                 && !pool.limits_at(now).raised_by.is_empty()
             {
-                let added = pool.installed_capacity_of(&pool.automatic_size.added_by_schedule);
-                let before = pool.own_capacity(fleet).saturating_sub(added);
-                pool.automatic_size.before_schedule = Some(before);
-                pool.resized_by_schedule = true;
+                let added = pool.installed_capacity_of(pool.added_by_schedule());
+                pool.adjustment = Some(Adjustment {
+                    kind: AdjustmentKind::Scheduled,
+                    base: pool.own_capacity(fleet).saturating_sub(added).into(),
+                    added_by_schedule: pool.added_by_schedule().cloned().collect(),
+                });
             }
         }
 
@@ -233,8 +234,8 @@ impl<'a> Simulation<'a> {
 
     /// Makes the changes that are due at `time`.
     fn advance_to(&mut self, time: Timestamp) {
-        /// A server can return from a loan, be released, join a pool and turn out to be surplus there.
-        const MAX_CHANGES_PER_SERVER: usize = 4;
+        /// A server can be released, join a pool and turn out to be surplus there.
+        const MAX_CHANGES_PER_SERVER: usize = 3;
 
         self.time = time;
         let current = self.forecast.context.fleet;
@@ -257,7 +258,12 @@ impl<'a> Simulation<'a> {
     fn scaling<'s>(&'s self, pool: &'s Pool) -> Scaling<'s> {
         let forecast = self.forecast;
         let pod_capacity = forecast.pod_capacity.get(&pool.name);
-        Scaling::new(&self.fleet, pool, self.time, pod_capacity, |name| {
+        let context = PlanContext {
+            fleet: &self.fleet,
+            now: self.time,
+            ..forecast.context
+        };
+        Scaling::new(context, pool, pod_capacity, |name| {
             forecast.is_schedulable(pool, name, self.time)
         })
     }
@@ -272,20 +278,9 @@ impl<'a> Simulation<'a> {
             return None;
         }
 
-        for (name, loan) in &pool.loans {
-            let lender = self.fleet.pools.get(&loan.lender);
-            let can_return = lender.is_none_or(|lender| !self.fleet.is_shut_down(lender));
-            if loan.until <= self.time && can_return {
-                return Some(Change::EndLoan(name.clone()));
-            }
-        }
-
         // Automation never drains a worker with storage replicas, or one that is in maintenance.
         let context = &self.forecast.context;
-        let cluster = context.observed.reachable_cluster(&pool.name);
-        let mut unwanted = scaling
-            .above_maximum(cluster)
-            .chain(scaling.surplus(cluster));
+        let mut unwanted = scaling.above_maximum().into_iter().chain(scaling.surplus());
         let worker = unwanted.find(|name| {
             !context.holds_replicas(name) && self.fleet.maintenance(name, self.time).is_none()
         })?;
@@ -347,36 +342,29 @@ impl<'a> Simulation<'a> {
             .spares
             .iter()
             .filter(|(_, spare)| may_have_gpus || spare.capacity.gpus == 0)
-            .filter(|(name, _)| is_compatible(name) && lending::can_join(&context, name, pool))
+            .filter(|(name, _)| is_compatible(name) && offers::can_join(&context, name, pool))
             .map(|(name, spare)| (name, spare.capacity))
             .collect();
-        spares.sort_by_cached_key(|(name, _)| scaling::readiness(&context, pool, name));
+        spares.sort_by_cached_key(|(name, _)| scaling::join_delay(&context, Some(pool), name));
         spares
     }
 
     /// Records `change` as the run that makes it would.
     fn apply(&mut self, mut pool: Pool, change: Change) {
+        let mut adjustment = pool.scheduled_adjustment(&self.fleet);
         match change {
-            Change::EndLoan(name) => {
-                let new_owner = match self.fleet.pools.get_mut(&pool.loans[&name].lender) {
-                    Some(lender) => &mut lender.members,
-                    None => &mut self.spares,
-                };
-                new_owner.extend(pool.remove_member(&name).map(|member| (name, member)));
-            }
             Change::Remove(name) => {
-                pool.begin_scheduled_resize(&self.fleet);
-                self.spares
-                    .extend(pool.remove_member(&name).map(|member| (name, member)));
+                adjustment.added_by_schedule.remove(&name);
+                self.spares.extend(pool.members.remove_entry(&name));
             }
             Change::Add(names) => {
-                pool.begin_scheduled_resize(&self.fleet);
                 for name in names {
                     pool.members.extend(self.spares.remove_entry(&name));
-                    pool.automatic_size.added_by_schedule.insert(name);
+                    adjustment.added_by_schedule.insert(name);
                 }
             }
         }
+        pool.adjustment = Some(adjustment);
         pool.end_scheduled_resize(&self.fleet);
         self.fleet.pools.insert(pool.name.clone(), pool);
 

@@ -1,16 +1,22 @@
 //! Decides which servers give a pool its requested cores and memory.
 //!
-//! [`candidates`] finds the spares, and [`placement`] keeps those that suit the pool. [`workers`]
-//! chooses among them with the search in [`select`], and `closest` corrects a choice that is far from the
-//! request. If they are too few, [`lending`] looks for workers of other pools. [`scaling`] selects the
-//! servers that automation adds and removes, and [`forecast`] predicts them for a later time.
+//! [`candidates`] finds the spares, and [`placement`] keeps those that suit the pool. `rank` defines
+//! which selection is best, `search` finds it, and `select` confirms it with simulated drains.
+//! [`workers`] is the entry point for operations, and [`scaling`] for automation.
+//!
+//! If the spares are too few, [`offers`] looks for workers of other pools. [`forecast`] predicts the
+//! selections of automation for a later time.
 
 pub mod candidates;
-pub(crate) mod closest;
 pub(crate) mod combinations;
 pub mod forecast;
-pub mod lending;
+pub mod offers;
 pub mod placement;
+pub mod rank;
+pub(crate) mod reason;
 pub mod scaling;
-pub mod select;
+mod search;
+pub(crate) mod select;
+pub(crate) mod surplus;
+pub(crate) mod worker_option;
 pub mod workers;

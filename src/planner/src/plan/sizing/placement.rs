@@ -8,7 +8,7 @@ use pooldeck_model::{
 
 use super::{
     candidates::{Candidate, Exclusion, Survey},
-    select::WorkerOption,
+    worker_option::WorkerOption,
 };
 use crate::plan::{
     NearMatch, PlanError,
@@ -251,12 +251,12 @@ fn zone_count(candidate: &Candidate<'_>, chosen: &[&Candidate<'_>], occupied: &[
         .count()
 }
 
-pub(crate) fn worker_option<'a>(candidate: &Candidate<'a>) -> WorkerOption<'a> {
-    WorkerOption {
-        zone: candidate.server.zone.as_deref(),
-        is_restricted: candidate.is_restricted,
-        ..WorkerOption::spare(&candidate.server.name, candidate.capacity)
-    }
+pub(crate) fn worker_option<'a>(
+    context: &PlanContext<'a>,
+    pool: Option<&Pool>,
+    candidate: &Candidate<'a>,
+) -> WorkerOption<'a> {
+    WorkerOption::spare(context, pool, &candidate.server.name, candidate.capacity)
 }
 
 /// Builds the error for a new pool whose remaining candidates (`rest`) cannot provide `desired`.

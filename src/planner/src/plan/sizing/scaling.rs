@@ -7,19 +7,14 @@ use std::cmp::Reverse;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    Capacity, ClusterStatus, Fleet, Member, Pool, ServerName, auth::quota::QuotaUsage,
-    pool::target::Target,
+    Capacity, Member, Pool, ServerName, auth::quota::QuotaUsage, pool::target::Target,
 };
 
 use super::{
-    closest,
-    workers::{self, Budget, Worker},
+    worker_option::{self, WorkerOption},
+    workers::{self, Budget, Worker, WorkerQuery},
 };
-use crate::plan::{
-    PlanContext,
-    pods::{self, PodCapacity},
-    procedures::warm,
-};
+use crate::plan::{PlanContext, pods::PodCapacity, procedures::warm};
 
 /// Returns the sort key of the order in which pools get spares.
 ///
@@ -32,12 +27,13 @@ pub fn precedence(pool: &Pool, now: Timestamp) -> (Reverse<i32>, bool) {
     )
 }
 
-/// Returns the sort key for spares of one size: warm ones first, and those in standby last.
-pub fn readiness(context: &PlanContext<'_>, pool: &Pool, spare: &ServerName) -> (bool, bool) {
-    let is_warm = context
-        .facts(spare)
-        .is_some_and(|facts| warm::is_warm_for(pool, facts));
-    (context.fleet.is_in_standby(spare), !is_warm)
+/// Returns the sort key for spares of one size: those that are warm for `pool` first, and those in
+/// standby last.
+pub fn join_delay(context: &PlanContext<'_>, pool: Option<&Pool>, spare: &ServerName) -> u32 {
+    let is_warm = pool
+        .zip(context.facts(spare))
+        .is_some_and(|(pool, facts)| warm::is_warm_for(pool, facts));
+    2 * u32::from(context.fleet.is_in_standby(spare)) + u32::from(!is_warm)
 }
 
 /// Returns the total capacity of `workers`, with usable memory.
@@ -52,7 +48,7 @@ pub struct Scaling<'a> {
     pub members: Vec<Worker<'a>>,
     /// Those of `members` that are schedulable. Only they count for a schedule.
     pub schedulable: Vec<Worker<'a>>,
-    fleet: &'a Fleet,
+    context: PlanContext<'a>,
     pool: &'a Pool,
     /// Needed only if a schedule requires pods to fit.
     pod_capacity: Option<&'a PodCapacity<'a>>,
@@ -60,14 +56,14 @@ pub struct Scaling<'a> {
 
 impl<'a> Scaling<'a> {
     pub fn new(
-        fleet: &'a Fleet,
+        context: PlanContext<'a>,
         pool: &'a Pool,
-        now: Timestamp,
         pod_capacity: Option<&'a PodCapacity<'a>>,
         is_schedulable: impl Fn(&ServerName) -> bool,
     ) -> Self {
+        let fleet = context.fleet;
         Self {
-            target: Target::of(fleet, pool, now),
+            target: Target::of(pool, context.now),
             members: pool
                 .workload_nodes()
                 .filter(|(name, _)| is_schedulable(name) || !fleet.quarantined.contains_key(*name))
@@ -76,7 +72,7 @@ impl<'a> Scaling<'a> {
                 .workload_nodes()
                 .filter(|(name, _)| is_schedulable(name))
                 .collect(),
-            fleet,
+            context,
             pool,
             pod_capacity,
         }
@@ -114,10 +110,10 @@ impl<'a> Scaling<'a> {
     /// Returns what the pool still has to regain now that a scheduled maximum has ended.
     pub fn missing_after_schedule(&self) -> Option<Capacity> {
         // Under a maximum, a smaller spare could take the place of the worker that has just left.
-        if !self.pool.resized_by_schedule || !self.target.limits.lowered_by.is_empty() {
+        if !self.pool.is_resized_by_schedule() || !self.target.limits.lowered_by.is_empty() {
             return None;
         }
-        self.missing_for(self.target.unscheduled)
+        self.missing_for(self.pool.base_size().minimum())
     }
 
     /// Returns what the pool lacks of the minimum of autoscaling.
@@ -142,7 +138,7 @@ impl<'a> Scaling<'a> {
 
     /// Returns the usage of each quota that covers the pool.
     pub fn quotas(&self) -> Vec<QuotaUsage<'a>> {
-        self.fleet.quotas_of(&self.pool.name)
+        self.context.fleet.quotas_of(&self.pool.name)
     }
 
     /// Returns those of `spares` that the pool's quotas allow, each by itself.
@@ -175,7 +171,7 @@ impl<'a> Scaling<'a> {
         let maximum = self.pool.autoscaling_limit().min(self.target.limits.max);
         let room = maximum.saturating_sub(total(&self.members));
 
-        let reserve = self.fleet.settings.reserve_spares as usize;
+        let reserve = self.context.fleet.settings.reserve_spares as usize;
         Budget {
             servers: spares.len().saturating_sub(reserve),
             room,
@@ -202,31 +198,46 @@ impl<'a> Scaling<'a> {
         self.select(missing, spares, budget)
     }
 
-    /// Selects spares that provide `missing`. GPU servers come first, because they also provide cores
-    /// and memory.
+    /// Selects spares that provide `missing`, or as much of it as `budget` allows.
     pub fn select<'w>(
         &self,
         missing: Capacity,
         spares: &[Worker<'w>],
         budget: Budget,
-    ) -> Vec<Worker<'w>> {
+    ) -> Vec<Worker<'w>>
+    where
+        'a: 'w,
+    {
+        let option = |&(name, usable): &Worker<'w>| {
+            WorkerOption::spare(&self.context, Some(self.pool), name, usable)
+        };
+        let fixed: Vec<_> = self.members.iter().map(option).collect();
+        let movable: Vec<_> = spares.iter().map(option).collect();
+        let query = WorkerQuery {
+            fixed: &fixed,
+            ..WorkerQuery::of_spares(worker_option::total(&fixed) + missing, &movable)
+        };
+
+        if let Ok(selection) = workers::choose(&query) {
+            let mut added = spares.to_vec();
+            added.retain(|(name, _)| selection.workers.iter().any(|worker| worker.name == *name));
+            if added.len() <= budget.servers && budget.room.covers(total(&added)) {
+                return added;
+            }
+        }
+
+        // GPU servers come first, because they also provide cores and memory.
         let lacks_gpus = missing.gpus > 0;
         let wanted = if lacks_gpus {
             Capacity::default().with_gpus(missing.gpus)
         } else {
             missing
         };
-
         let mut spares = spares.to_vec();
         spares.retain(|(_, spare)| (spare.gpus > 0) == lacks_gpus);
-        let fewest = workers::select_until(&spares, budget, workers::hardware_size, &|added| {
+        workers::select_until(&spares, budget, workers::hardware_size, &|added| {
             self.installed(added).covers(wanted)
-        });
-
-        if lacks_gpus || !self.installed(&fewest).covers(wanted) {
-            return fewest;
-        }
-        closest::closer_spares(wanted, &fewest, &spares, budget).unwrap_or(fewest)
+        })
     }
 
     /// Returns by how much the schedulable workers exceed the scheduled maximum.
@@ -235,75 +246,77 @@ impl<'a> Scaling<'a> {
     }
 
     /// Returns the workers of which one should leave for a scheduled maximum, best first.
-    pub fn above_maximum(
-        &self,
-        cluster: Option<&ClusterStatus>,
-    ) -> impl Iterator<Item = &'a ServerName> {
+    pub fn above_maximum(&self) -> Vec<&'a ServerName> {
         // Removing a worker helps only if it has some of the resource that is in excess.
         let excess = self.excess();
-        self.removable(cluster, move |worker| {
+        self.removable(excess, |worker| {
             excess.min(worker.capacity) != Capacity::default()
         })
     }
 
     /// Returns the workers of which one should leave because only a schedule needed it, best first.
-    pub fn surplus(&self, cluster: Option<&ClusterStatus>) -> impl Iterator<Item = &'a ServerName> {
-        let is_returning = self.pool.resized_by_schedule;
-        let needed = self.target.unscheduled.max(self.target.autoscale_min);
+    pub fn surplus(&self) -> Vec<&'a ServerName> {
+        if !self.pool.is_resized_by_schedule() {
+            return Vec::new();
+        }
+
+        let needed = self
+            .pool
+            .base_size()
+            .minimum()
+            .max(self.target.autoscale_min);
         let capacity = self.installed(&self.schedulable);
-        self.removable(cluster, move |worker| {
+        let surplus = capacity.saturating_sub(needed).only_resources_of(needed);
+        self.removable(surplus, |worker| {
             let rest = capacity.saturating_sub(worker.installed_capacity());
-            is_returning && rest.covers(needed)
+            rest.covers(needed)
         })
     }
 
-    /// Returns the unwanted workers that neither a schedule nor a loan needs.
-    ///
-    /// Those that a schedule has added come first, so that the pool returns to the same servers
-    /// whatever its load is by then. Within each group, the emptiest come first.
+    /// Returns the unwanted workers that no schedule needs, in the order in which they should leave for
+    /// a decrease by `amount`.
     fn removable(
         &self,
-        cluster: Option<&ClusterStatus>,
+        amount: Capacity,
         is_unwanted: impl Fn(&Member) -> bool,
-    ) -> impl Iterator<Item = &'a ServerName> {
+    ) -> Vec<&'a ServerName> {
         let pool = self.pool;
-        let mut workers: Vec<&'a ServerName> = self
-            .schedulable
-            .iter()
-            .map(|(name, _)| *name)
+        let names = self.schedulable.iter().map(|(name, _)| *name);
+        let unwanted: Vec<_> = names
             .filter(|name| !pool.is_control_plane(name) && is_unwanted(&pool.members[*name]))
+            .filter(|name| self.reason_to_keep(name).is_none())
             .collect();
-        workers.sort_by_cached_key(|name| {
-            let utilization =
-                cluster.and_then(|cluster| pods::node_utilization(cluster, name.as_str()));
-            (
-                !pool.automatic_size.added_by_schedule.contains(*name),
-                utilization.unwrap_or(0),
-            )
-        });
-
-        workers
-            .into_iter()
-            .filter(move |name| self.reason_to_keep(name).is_none())
+        workers::removal_order(&self.context, pool, amount, &unwanted)
     }
 
-    /// Returns why a schedule or a loan needs the worker to stay.
+    /// Returns why a schedule needs the worker to stay.
     pub fn reason_to_keep(&self, name: &ServerName) -> Option<String> {
-        if let Some(loan) = self.pool.loans.get(name) {
-            return Some(format!("it is borrowed from {}", loan.lender));
-        }
+        let schedule = self.target.limits.raised_by.first()?;
 
         let mut others = self.schedulable.clone();
         others.retain(|(other, _)| *other != name);
-        if self
-            .pool
-            .are_all_borrowed(others.iter().map(|(other, _)| *other))
-        {
-            return Some("the other workers are borrowed".to_owned());
-        }
-
-        let schedule = self.target.limits.raised_by.first()?;
         self.shortfall(&others)
             .map(|_| format!("schedule {schedule} needs it"))
+    }
+
+    /// Returns whether a schedule is waiting for each of the `joining` or `leaving` workers to move.
+    pub(crate) fn calls_for(&self, joining: &[Worker<'a>], leaving: &[Worker<'a>]) -> bool {
+        let is_each_needed = |moved: &[Worker<'a>], is_waiting: &dyn Fn(&[Worker<'a>]) -> bool| {
+            (0..moved.len())
+                .all(|index| is_waiting(&[&moved[..index], &moved[index + 1..]].concat()))
+        };
+
+        match (joining.is_empty(), leaving.is_empty()) {
+            (false, true) => is_each_needed(joining, &|others| {
+                let missing = self.missing_after_schedule();
+                self.shortfall(&[&self.schedulable, others].concat())
+                    .is_some()
+                    || missing.is_some_and(|missing| !self.installed(others).covers(missing))
+            }),
+            (true, false) => {
+                is_each_needed(leaving, &|others| !total(others).covers(self.excess()))
+            }
+            _ => false,
+        }
     }
 }

@@ -1,11 +1,22 @@
-//! Selects a pool's workers, looks for a slightly smaller alternative, and explains the choice.
+//! Selects a pool's workers, and looks for a slightly smaller alternative.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pooldeck_model::{Bytes, Capacity, ServerName, pool::fit::Fit};
+use pooldeck_model::{Bytes, Capacity, Pool, ServerName, pool::fit::Fit};
 
-use super::select::{self, CapacityWeights, SelectionGoal, SelectionRank, WorkerOption};
-use crate::plan::{NearMatch, format, pods::PodCapacity};
+use super::{
+    rank::{self, Direction, Goal, Rank},
+    reason,
+    select::{self, DrainSimulator},
+    worker_option::{self, WorkerOption},
+};
+use crate::plan::{
+    NearMatch, PlanContext, format,
+    pods::{
+        PodCapacity,
+        risk::{JointRisk, RemovalCosts},
+    },
+};
 
 /// Allowed shortfall of a near match.
 const SHORT_PERCENT: u64 = 5;
@@ -14,127 +25,200 @@ const SHORT_PERCENT: u64 = 5;
 pub type Worker<'a> = (&'a ServerName, Capacity);
 
 /// The input of worker selection.
+#[derive(Clone, Copy)]
 pub(crate) struct WorkerQuery<'s, 'a> {
     /// The least total, with installed memory.
     pub desired: Capacity,
-    /// Whether members may be removed.
-    pub shrinks: bool,
+    /// Set if members may be removed. The resources that the request does not lower are zero.
+    pub decrease: Option<Capacity>,
     /// Workers that are part of every solution.
     pub fixed: &'s [WorkerOption<'a>],
-    /// Servers that may join or leave.
+    /// Servers that may join or leave. Of two equal ones, the first does.
     pub movable: &'s [WorkerOption<'a>],
     /// Prefer a near match if it moves fewer servers or is closer.
     pub accept_less: bool,
     /// The part of `desired` that a near match must provide in full. The tolerance applies to the rest.
     pub base: Capacity,
+    /// Without it, a removal is ranked by the harm that each worker does alone.
+    pub simulator: Option<&'s DrainSimulator<'s, 'a>>,
 }
 
 impl<'s, 'a> WorkerQuery<'s, 'a> {
+    /// Returns the query for `spares` that provide `desired`.
+    pub fn of_spares(desired: Capacity, spares: &'s [WorkerOption<'a>]) -> Self {
+        Self {
+            desired,
+            decrease: None,
+            fixed: &[],
+            movable: spares,
+            accept_less: false,
+            base: Capacity::default(),
+            simulator: None,
+        }
+    }
+
     /// Returns the goal of a search that accepts any total from `floor` on.
-    pub(super) const fn goal(&self, floor: Capacity) -> SelectionGoal<'s, 'a> {
-        SelectionGoal {
-            desired: self.desired,
+    pub(super) fn goal(&self, floor: Capacity) -> Goal {
+        let members = self.movable.iter().filter(|server| server.member);
+        let before = worker_option::total(self.fixed.iter().chain(members));
+
+        let (direction, amount) = match self.decrease {
+            None => (Direction::Add, self.desired.saturating_sub(before)),
+            Some(named) if before.covers(self.desired) => {
+                let surplus = before.saturating_sub(self.desired);
+                (Direction::Remove, surplus.only_resources_of(named))
+            }
+            Some(_) => (Direction::Exchange, Capacity::default()),
+        };
+        Goal {
+            direction,
+            before,
             floor,
-            shrinks: self.shrinks,
-            fixed: self.fixed,
+            amount,
         }
     }
 }
 
 /// The workers after the change.
+#[derive(Default)]
 pub(crate) struct WorkerSelection<'a> {
     /// Sorted by name.
     pub workers: Vec<WorkerOption<'a>>,
-    pub rank: SelectionRank<'a>,
+    /// How many of the movable servers join or leave.
+    pub moved: usize,
+    pub rank: Rank,
+    /// Says in one line why those servers move. `None` if none do.
+    pub reason: Option<String>,
+    /// Set if workers leave, and their drain was simulated.
+    pub risk: Option<JointRisk>,
     pub near_match: Option<NearMatch>,
 }
 
-impl<'a> WorkerSelection<'a> {
-    /// Returns the workers that the pool has after some servers join or leave. `moves` holds their
-    /// indices in `movable`.
-    pub(super) fn new(
-        goal: &SelectionGoal<'_, 'a>,
-        movable: &[WorkerOption<'a>],
-        moves: &BTreeSet<usize>,
-    ) -> Self {
-        let mut workers = select::after(goal, movable, moves);
-        workers.sort_unstable_by_key(|worker| worker.name);
-
-        Self {
-            workers,
-            rank: select::rank(goal, movable, moves, CapacityWeights::of(goal.desired)),
-            near_match: None,
-        }
+impl WorkerSelection<'_> {
+    pub fn names(&self) -> impl Iterator<Item = ServerName> {
+        self.workers.iter().map(|worker| worker.name.clone())
     }
 }
 
 /// Selects the workers. If the desired capacity is unreachable, the error holds the near match, if
 /// any.
-///
-/// GPU servers join only if GPUs are missing, and as few as possible.
 pub(crate) fn choose<'a>(
     query: &WorkerQuery<'_, 'a>,
 ) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
-    let is_gpu_spare = |server: &WorkerOption<'_>| !server.member && server.capacity.gpus > 0;
-    if !query.movable.iter().any(is_gpu_spare) {
-        return choose_among(query);
-    }
-
-    let (gpu_spares, others): (Vec<_>, Vec<_>) =
-        query.movable.iter().copied().partition(is_gpu_spare);
-    let members = others.iter().filter(|server| server.member);
-    let present = select::total(query.fixed.iter().chain(members));
-    let missing = query.desired.saturating_sub(present).gpus;
-    if missing == 0 {
-        return choose_among(&WorkerQuery {
-            movable: &others,
-            ..*query
-        });
-    }
-
-    // Choose the GPU servers first, and then the others around them. A near match never lacks GPUs.
-    let Some(for_gpus) = choose_for_gpus(&gpu_spares, missing) else {
-        return Err(None);
-    };
-    let mut fixed = query.fixed.to_vec();
-    for spare in gpu_spares {
-        if for_gpus.workers.iter().any(|gpu| gpu.name == spare.name) {
-            fixed.push(spare);
-        }
-    }
-
-    let Ok(mut selection) = choose_among(&WorkerQuery {
-        fixed: &fixed,
-        movable: &others,
+    // GPU servers join only if GPUs are missing.
+    let lacks_gpus = query.goal(query.desired).before.gpus < query.desired.gpus;
+    let mut movable = query.movable.to_vec();
+    movable.retain(|server| server.member || server.capacity.gpus == 0 || lacks_gpus);
+    let query = WorkerQuery {
+        movable: &movable,
         ..*query
-    }) else {
-        // Only other GPU servers can provide the cores or memory.
-        return choose_among(query);
     };
-    selection.rank.moved += for_gpus.rank.moved;
-    Ok(selection)
+
+    let exact = attempt(&query, query.desired);
+    let near_floor =
+        query.base.min(query.desired) + near_match_floor(query.desired.saturating_sub(query.base));
+    let simulator = query.simulator.filter(|_| query.accept_less);
+    let short = attempt(&WorkerQuery { simulator, ..query }, near_floor)
+        .filter(|short| !worker_option::total(&short.workers).covers(query.desired));
+
+    // A near match is reported if it moves fewer servers, is closer, or is the only solution. It is
+    // selected only with `accept_less`.
+    let cost = |selection: &WorkerSelection<'_>| {
+        let total = worker_option::total(&selection.workers).only_resources_of(query.desired);
+        (selection.moved, rank::distance(total, query.desired))
+    };
+    let short = short.filter(|short| {
+        let exact = exact.as_ref();
+        exact.is_none_or(|exact| cost(short) < cost(exact))
+    });
+    let near_match = short.as_ref().map(|short| near_match(query.desired, short));
+
+    match short.filter(|_| query.accept_less).or(exact) {
+        Some(selection) => Ok(WorkerSelection {
+            near_match,
+            ..selection
+        }),
+        None => Err(near_match),
+    }
 }
 
-/// Selects spares that provide `gpus`. The capacities in the result are not the real ones.
-fn choose_for_gpus<'a>(spares: &[WorkerOption<'a>], gpus: u32) -> Option<WorkerSelection<'a>> {
-    // Counting GPUs as cores makes the search minimize the servers, and then the surplus GPUs.
-    let gpus_as_cores: Vec<_> = spares
-        .iter()
-        .map(|spare| WorkerOption {
-            capacity: Capacity::new(spare.capacity.gpus, spare.capacity.memory),
-            ..*spare
-        })
-        .collect();
+/// Selects workers that provide at least `floor`, or returns `None` if that is unreachable.
+fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSelection<'a>> {
+    let goal = query.goal(floor);
+    let mut choices =
+        select::select(&goal, query.fixed, query.movable, query.simulator).into_iter();
+    let best = choices.next()?;
 
-    let query = WorkerQuery {
-        desired: Capacity::new(gpus, Bytes(0)),
-        shrinks: false,
-        fixed: &[],
-        movable: &gpus_as_cores,
-        accept_less: false,
-        base: Capacity::default(),
+    let moved: BTreeSet<_> = best.moved.iter().map(|server| server.name).collect();
+    let movable = query.movable.iter();
+    let selected = movable.filter(|server| server.member != moved.contains(server.name));
+    let mut workers: Vec<_> = query.fixed.iter().chain(selected).copied().collect();
+    workers.sort_unstable_by_key(|worker| worker.name);
+
+    Some(WorkerSelection {
+        workers,
+        moved: moved.len(),
+        rank: best.rank,
+        reason: reason::explain(&goal, &best, choices.next().as_ref()),
+        risk: best.risk,
+        near_match: None,
+    })
+}
+
+/// Returns the goal of moving one server towards `amount`.
+const fn one_step(direction: Direction, amount: Capacity) -> Goal {
+    Goal {
+        direction,
+        before: amount,
+        floor: amount,
+        amount,
+    }
+}
+
+/// Sorts some `workers` of `pool` by the rank of removing that one alone. `amount` is what the pool
+/// should lose in total, or zero if any size will do.
+pub fn removal_order<'a>(
+    context: &PlanContext<'a>,
+    pool: &'a Pool,
+    amount: Capacity,
+    workers: &[&'a ServerName],
+) -> Vec<&'a ServerName> {
+    // The costs take time in a large pool, and automation asks at every scan.
+    if workers.len() < 2 {
+        return workers.to_vec();
+    }
+
+    let costs = RemovalCosts::of(context, pool);
+    let option = |name| WorkerOption::member(context, pool, name, &costs);
+    let others = pool.workload_nodes().map(|(name, _)| name);
+    let fixed: Vec<_> = others
+        .filter(|name| !workers.contains(name))
+        .map(option)
+        .collect();
+    let movable: Vec<_> = workers.iter().copied().map(option).collect();
+
+    let ordered = select::order(&one_step(Direction::Remove, amount), &fixed, &movable);
+    ordered.iter().map(|worker| worker.name).collect()
+}
+
+/// Sorts `spares` by the rank of adding that one alone, for as many cores as the `workers` have on average.
+pub fn addition_order<'a>(
+    context: &PlanContext<'a>,
+    pool: Option<&Pool>,
+    workers: &[Worker<'a>],
+    spares: &[Worker<'a>],
+) -> Vec<&'a ServerName> {
+    let options = |servers: &[Worker<'a>]| -> Vec<_> {
+        let option =
+            |&(name, usable): &Worker<'a>| WorkerOption::spare(context, pool, name, usable);
+        servers.iter().map(option).collect()
     };
-    choose_among(&query).ok()
+    let fixed = options(workers);
+    let count = u32::try_from(workers.len()).unwrap_or(u32::MAX).max(1);
+    let amount = Capacity::new(worker_option::total(&fixed).cores / count, Bytes(0));
+
+    let ordered = select::order(&one_step(Direction::Add, amount), &fixed, &options(spares));
+    ordered.iter().map(|spare| spare.name).collect()
 }
 
 /// The most that a pool may grow by.
@@ -225,14 +309,10 @@ pub(crate) fn choose_to_fit<'a>(
     movable: &[WorkerOption<'a>],
 ) -> Result<WorkerSelection<'a>, u32> {
     let worker = |option: &WorkerOption<'a>| (option.name, option.usable);
-    let (mut members, spares): (Vec<_>, Vec<_>) = movable.iter().partition(|option| option.member);
-    let mut workers: Vec<_> = fixed
-        .iter()
-        .chain(members.iter().copied())
-        .map(worker)
-        .collect();
+    let (members, spares): (Vec<_>, Vec<_>) = movable.iter().partition(|option| option.member);
+    let mut workers: Vec<_> = fixed.iter().chain(&members).map(worker).collect();
 
-    let spares: Vec<_> = spares.into_iter().map(worker).collect();
+    let spares: Vec<_> = spares.iter().map(worker).collect();
     let added = select_to_fit(
         pod_capacity,
         fit,
@@ -246,9 +326,13 @@ pub(crate) fn choose_to_fit<'a>(
     workers.extend(&added);
     let count = pod_capacity.count(fit, workers.iter().copied());
 
-    // Remove the members that the pods do not need: the least disruptive first, then the smallest.
-    members.sort_by_key(|member| (member.disrupted_pods, pod_capacity.on(fit, worker(member))));
-    for member in members {
+    if count < fit.pods {
+        return Err(count);
+    }
+
+    // Remove the members that the pods do not need.
+    let any_size = one_step(Direction::Remove, Capacity::default());
+    for member in select::order(&any_size, fixed, &members) {
         let others = workers
             .iter()
             .copied()
@@ -257,85 +341,24 @@ pub(crate) fn choose_to_fit<'a>(
             workers.retain(|(name, _)| *name != member.name);
         }
     }
-    if count < fit.pods {
-        return Err(count);
-    }
 
-    // With every worker fixed, this query only sorts and ranks them.
-    let chosen = fixed
-        .iter()
-        .chain(movable)
-        .filter(|option| workers.contains(&worker(option)));
-    let query = WorkerQuery {
-        desired: Capacity::default(),
-        shrinks: false,
-        fixed: &chosen.copied().collect::<Vec<_>>(),
-        movable: &[],
-        accept_less: false,
-        base: Capacity::default(),
-    };
-    let mut selection = choose_among(&query).map_err(|_| count)?;
-    selection.rank.moved += added.len();
-    Ok(selection)
-}
-
-/// Like [`choose`], but treats GPU servers like any others.
-fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
-    // Every other spare that a tenant uses becomes restricted too, so try without them first.
-    let reusable = query
-        .movable
-        .iter()
-        .filter(|server| server.member || server.is_restricted);
-    let movable = &reusable.copied().collect::<Vec<_>>();
-    if movable.iter().any(|server| server.is_restricted)
-        && let Some(selection) = attempt(&WorkerQuery { movable, ..*query }, query.desired)
-    {
-        return Ok(selection);
-    }
-
-    let exact = attempt(query, query.desired);
-    let near_floor =
-        query.base.min(query.desired) + near_match_floor(query.desired.saturating_sub(query.base));
-    let short = attempt(query, near_floor);
-
-    // A near match is reported if it moves fewer servers, is closer, or is the only solution. It is
-    // selected only with `accept_less`.
-    let cost = |selection: &WorkerSelection<'_>| {
-        let rank = &selection.rank;
-        (rank.moved, rank.disrupted_pods, rank.distance)
-    };
-    match (exact, short) {
-        (Some(exact), Some(short)) if cost(&short) < cost(&exact) => {
-            let near_match = Some(near_match(query.desired, &short));
-            let taken = if query.accept_less { short } else { exact };
-            Ok(WorkerSelection {
-                near_match,
-                ..taken
-            })
-        }
-        (Some(exact), _) => Ok(exact),
-        (None, Some(short)) if query.accept_less => Ok(WorkerSelection {
-            near_match: Some(near_match(query.desired, &short)),
-            ..short
-        }),
-        (None, short) => Err(short.map(|short| near_match(query.desired, &short))),
-    }
+    let mut selected: Vec<_> = fixed.iter().chain(movable).copied().collect();
+    selected.retain(|option| workers.contains(&worker(option)));
+    selected.sort_unstable_by_key(|option| option.name);
+    Ok(WorkerSelection {
+        workers: selected,
+        moved: added.len(),
+        ..WorkerSelection::default()
+    })
 }
 
 fn near_match(desired: Capacity, selection: &WorkerSelection<'_>) -> NearMatch {
     let workers = &selection.workers;
     NearMatch {
         servers: workers.iter().map(|worker| worker.name.clone()).collect(),
-        capacity: select::usable_total(workers),
+        capacity: worker_option::usable_total(workers),
         text: describe_shortfall(desired, selection),
     }
-}
-
-/// Selects workers that provide at least `floor`, or returns `None` if that is unreachable.
-fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSelection<'a>> {
-    let goal = query.goal(floor);
-    let moves = select::select(&goal, query.movable)?;
-    Some(WorkerSelection::new(&goal, query.movable, &moves))
 }
 
 /// Returns the least capacity that is a near match for `desired`. GPUs have no tolerance.
@@ -353,7 +376,7 @@ fn less_tolerance(amount: u64) -> u64 {
 
 /// Describes the dimensions that fall short: `3 servers give 192 GiB of 200 GiB`.
 fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
-    let total = select::total(&set.workers);
+    let total = worker_option::total(&set.workers);
     let mut parts = Vec::new();
     if total.cores < desired.cores {
         parts.push(format!(
@@ -376,56 +399,4 @@ fn describe_shortfall(desired: Capacity, set: &WorkerSelection<'_>) -> String {
         "give"
     };
     format!("{count} {verb} {}", parts.join(" and "))
-}
-
-/// Explains why a server was selected. `workers` lists all workers after the change.
-pub(crate) fn reason_to_add(
-    workers: &[WorkerOption<'_>],
-    name: &ServerName,
-    desired: Capacity,
-) -> String {
-    let Some(worker) = workers.iter().find(|worker| worker.name == name) else {
-        return "requested by name".to_owned();
-    };
-    if let Some(gpus) = worker.capacity.format_gpus() {
-        return format!("provides {gpus}");
-    }
-
-    let added = workers.iter().filter(|other| !other.member).count();
-    let total = select::total(workers);
-    // An unconstrained dimension has no surplus.
-    let surplus = match desired.constraints() {
-        (Some(_), Some(_)) => total.saturating_sub(desired).with_gpus(0),
-        (Some(_), None) => Capacity::new(total.saturating_sub(desired).cores, Bytes(0)),
-        (None, _) => Capacity::new(0, total.saturating_sub(desired).memory),
-    };
-    let surplus = if surplus == Capacity::default() {
-        "no surplus".to_owned()
-    } else {
-        format!("surplus {}", format::amount(surplus))
-    };
-
-    let fit = if added == 1 {
-        format!("closest fit, {surplus}")
-    } else {
-        format!("closest fit with {added} servers, {surplus}")
-    };
-
-    if let Some(zone) = worker.zone {
-        let in_zone = workers.iter().filter(|other| other.zone == Some(zone));
-        if workers.len() > 1 && in_zone.count() == 1 {
-            return format!("{fit}; only worker in zone {zone}");
-        }
-    }
-    fit
-}
-
-/// Explains why a server can be removed. `workers` lists those that remain.
-pub(crate) fn reason_to_remove(workers: &[WorkerOption<'_>], removed: usize) -> String {
-    let rest = format::size(select::usable_total(workers));
-    if removed == 1 {
-        format!("{rest} remain without it")
-    } else {
-        format!("{rest} remain without these {removed}")
-    }
 }

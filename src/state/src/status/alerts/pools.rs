@@ -24,9 +24,6 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
-/// How long after the end of its loan a worker may still be waiting for other runs.
-const LOAN_RETURN_TIME: SignedDuration = SignedDuration::from_mins(30);
-
 /// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
 const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
 
@@ -336,18 +333,13 @@ const fn falls_short(actual: u64, desired: u64) -> bool {
 /// A scheduled minimum that is not met has an alert of its own.
 fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
     // A schedule's maximum keeps the pool below its desired size on purpose.
-    let target = Target::of(&snapshot.fleet, pool, now);
+    let target = Target::of(pool, now);
     if !target.limits.lowered_by.is_empty() {
         return None;
     }
 
     let actual = pool.installed_capacity();
-
-    // A worker that should have returned counts as missing.
-    let mut overdue = snapshot.fleet.lent_workers(&pool.name);
-    overdue.retain(|worker| now.duration_since(worker.until) > LOAN_RETURN_TIME);
-    let missing: Capacity = overdue.iter().map(|worker| worker.capacity).sum();
-    let desired = (target.unscheduled + missing).min(pool.base_size_with_borrowed());
+    let desired = pool.base_size().minimum();
     let is_short = falls_short(actual.cores.into(), desired.cores.into())
         || falls_short(actual.memory.0, desired.memory.0)
         || actual.gpus < desired.gpus;
@@ -355,18 +347,14 @@ fn below_desired(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Ale
         return None;
     }
 
-    let hint = if overdue.is_empty() {
-        hint!(
-            "run {}, or lower the desired size",
-            &growth_to(pool, desired)
-        )
-    } else {
-        "a lent worker has not returned; see `pooldeck fleet capacity`".into()
-    };
+    let hint = hint!(
+        "run {}, or lower the desired size",
+        &growth_to(pool, desired)
+    );
 
     let cpus = actual.cpus();
     let memory = pool.capacity().memory;
-    let desired = desired.format_desired();
+    let desired = pool.base_size();
     let message = format!(
         "has {cpus}, {memory}{}, below the desired {desired}",
         actual.gpu_suffix()

@@ -3,8 +3,10 @@
 //! Any change to a stored record needs a new format version and a migration. See "Change the store's
 //! format" in `docs/contributing.md`.
 
+mod adjustments;
 mod gates;
 mod loans;
+mod pool_records;
 mod previews;
 mod quotas;
 mod schedules;
@@ -35,15 +37,23 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 pub(super) const OLDEST_FORMAT: u32 = 19;
 
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 23;
+pub const FORMAT: u32 = 24;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     mark_replicas_unknown,
-    loans::restore_desired_sizes,
+    // Format 21 changed only how loans count. In format 20, the sizes are already those of a move.
+    |records| {
+        loans::forget(records);
+        Ok(())
+    },
     migrate_to_22,
     // Format 23 adds drain settings and verdicts, which have defaults but which 0.2.0 would drop or reject.
     |_| Ok(()),
+    |records| {
+        migrate_to_24(records);
+        Ok(())
+    },
 ];
 
 /// Migrates to format 20, in which a server record without `data` means that it holds none.
@@ -67,6 +77,13 @@ fn migrate_to_22(records: &mut BTreeMap<String, String>) -> Result<(), StoreErro
     previews::remove_leftover_cautions(records);
     schedules::clamp_to_bounds(records);
     quotas::record_for_scopes(records)
+}
+
+/// Migrates to format 24, which has no loans.
+fn migrate_to_24(records: &mut BTreeMap<String, String>) {
+    loans::move_sizes(records);
+    loans::forget(records);
+    adjustments::merge(records);
 }
 
 /// Returns the error for a store at `location` whose `format` is not [`FORMAT`].
@@ -127,6 +144,8 @@ fn require_readable_open_runs(snapshot: &Snapshot) -> Result<(), StoreError> {
 pub struct Upgrade {
     /// The format that the store has now.
     pub from: u32,
+    /// What the conversion changes that the operator must know.
+    pub notes: Vec<String>,
     old: RestoredState,
     new: RestoredState,
 }
@@ -169,7 +188,12 @@ impl Upgrade {
             require_readable_open_runs(&snapshot)?;
             disk::require_free_space(Path::new(&store.location()), store.free_bytes())?;
         }
-        Ok(Self { from, old, new })
+        Ok(Self {
+            from,
+            notes: loans::describe(&old.records),
+            old,
+            new,
+        })
     }
 
     /// Returns whether the store's format is older than [`FORMAT`].

@@ -138,7 +138,7 @@ impl Picker {
         }
     }
 
-    /// Adds the planner's error. An offer to borrow workers, if there is one, replaces its hint.
+    /// Adds the planner's error. An offer to move workers, if there is one, replaces its hint.
     fn describe_error(
         &self,
         ctx: &Context,
@@ -146,14 +146,14 @@ impl Picker {
         fields: &FieldNames,
         text: &mut Paragraphs,
     ) {
-        let Some(loan) = &self.loan else {
+        let Some(offer) = &self.offer else {
             return text.error(Health::Down, &fields.error(error));
         };
 
         let key = Span::styled(ctx.key(Command::Open) + " ", ctx.theme().accent);
         text.hanging(
             key,
-            &format!("borrow {}", names(loan.servers.keys())),
+            &format!("first move {} here", names(offer.servers.keys())),
             Style::new(),
         );
         text.error(

@@ -35,9 +35,7 @@ use self::request::size_text;
 use super::{KeyHint, Screen, ScreenKind, addon_picker::AddonPicker, review::Review, servers};
 use crate::{
     Msg, Subscription,
-    actions::names,
     context::Context,
-    forms,
     keymap::Command,
     planning::{PlanResult, Planning},
     widgets::{
@@ -158,7 +156,7 @@ pub struct Picker {
     /// The plan for the current input, once it has arrived.
     result: Option<PlanResult>,
     /// The workers that other pools can spare, if the result is a shortage.
-    loan: Option<Move>,
+    offer: Option<Move>,
 }
 
 impl Screen for Picker {
@@ -369,13 +367,13 @@ impl Screen for Picker {
             self.select_planned(ctx, &result);
         }
 
-        // Each status update repeats the plan, so look for a loan only if the error has changed.
+        // Each status update repeats the plan, so look for an offer only if the error has changed.
         let has_same_error = self
             .result
             .as_ref()
             .is_some_and(|previous| previous.as_ref().err() == result.as_ref().err());
         if !has_same_error {
-            self.loan = match self.request(&ctx.status) {
+            self.offer = match self.request(&ctx.status) {
                 Ok(Some(request)) if result.is_err() => {
                     pooldeck_client::suggest_move(&ctx.status.snapshot, &request, ctx.now)
                 }
@@ -608,7 +606,7 @@ impl Picker {
         let has_changed = self.planning.request(ctx, request);
         if has_changed || is_idle {
             self.result = None;
-            self.loan = None;
+            self.offer = None;
         }
     }
 
@@ -616,19 +614,9 @@ impl Picker {
     fn review(&mut self, ctx: &mut Context) {
         self.submitted = true;
 
-        // A request that lacks spares has no plan to review, so offer to borrow workers instead.
-        if let Some(loan) = &self.loan {
-            let servers = loan
-                .servers
-                .keys()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(" ");
-            let title = format!("Borrow {} for {}", names(loan.servers.keys()), loan.to);
-            let fixed = [("servers", servers), ("to", loan.to.to_string())];
-            if let Some(dialog) = forms::dialog(ctx, title, "server move", &fixed) {
-                return ctx.push(dialog);
-            }
+        // A request that lacks spares has no plan to review, so offer to move workers instead.
+        if let Some(offer) = &self.offer {
+            return ctx.push(Review::new(offer.clone()));
         }
 
         match self.request(&ctx.status) {

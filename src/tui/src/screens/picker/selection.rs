@@ -1,15 +1,17 @@
 //! Lists the servers that can be picked, and changes which of them are selected.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
-use pooldeck_model::{Role, ServerName, fleet::data_record::DataRecord};
+use pooldeck_model::{Capacity, Role, ServerName};
 use pooldeck_planner::{
     ops::Plan,
     plan::{
-        pods::risk::removal_risks, procedures::control_planes::CONTROL_PLANES, scheduler::Cluster,
+        PlanContext, Site,
+        procedures::control_planes::CONTROL_PLANES,
+        sizing::workers::{addition_order, removal_order},
     },
 };
-use pooldeck_state::status::{FleetStatus, Health, ServerRow};
+use pooldeck_state::status::{FleetStatus, ServerRow};
 
 use super::{Focus, GIB, Picker, request::selector_for};
 use crate::{
@@ -136,7 +138,7 @@ impl Picker {
         let name = self
             .removed()
             .next_back()
-            .or_else(|| self.best_addition(&ctx.status));
+            .or_else(|| self.best_addition(ctx));
 
         match name.cloned() {
             Some(name) => self.toggle_worker(name),
@@ -144,7 +146,7 @@ impl Picker {
                 ctx.warn("No other server matches the filter.");
             }
             None if self.pool.is_some() => {
-                ctx.warn("No spare is left. Type a size to see what other pools can lend.");
+                ctx.warn("No spare is left. Type a size to see what other pools can spare.");
             }
             None => ctx.warn("There are no more spare servers."),
         }
@@ -165,13 +167,9 @@ impl Picker {
 
     /// Returns the spare to add, among the listed ones without GPUs.
     ///
-    /// Prefers a spare without leftover data, then one with at least half the cores of an average worker,
-    /// then the zone with the fewest workers, then a size like theirs.
-    fn best_addition<'a>(&self, status: &'a FleetStatus) -> Option<&'a ServerName> {
-        let zones = status.zones(self.workers.iter().chain(self.added()));
-        let mean_cores =
-            self.capacity(status).after.cores as usize / zones.values().sum::<usize>().max(1);
-
+    /// Prefers a spare without leftover data, and then the planner's choice.
+    fn best_addition<'a>(&self, ctx: &'a Context) -> Option<&'a ServerName> {
+        let status = &ctx.status;
         let mut taken: BTreeSet<_> = self.changes.iter().chain(&self.control_planes).collect();
         taken.extend(self.planned_control_planes().map(|member| &member.server));
         taken.extend(
@@ -181,65 +179,47 @@ impl Picker {
                 .map(|exclusion| &exclusion.server),
         );
 
-        let best = status
+        let worker = |row: &'a ServerRow| Some((&row.name, row.capacity?));
+        let spares: Vec<_> = status
             .spares()
             .filter(|row| {
                 !taken.contains(&row.name) && row.gpus().is_none() && self.is_listed(&row.name)
             })
-            .min_by_key(|row| {
-                let cores = row.capacity.unwrap_or_default().cores as usize;
-                (
-                    !status.snapshot.fleet.leftovers(&row.name).is_empty(),
-                    cores < mean_cores / 2,
-                    zones.get(row.zone.as_deref().unwrap_or_default()),
-                    cores.abs_diff(mean_cores),
-                )
-            });
-        best.map(|row| &row.name)
+            .filter_map(worker)
+            .collect();
+        let names = self.workers.iter().chain(self.added());
+        let workers: Vec<_> = names
+            .filter_map(|name| worker(status.server(name)?))
+            .collect();
+
+        let context = plan_context(ctx);
+        let pool = self
+            .pool
+            .as_ref()
+            .and_then(|name| context.fleet.pools.get(name));
+        addition_order(&context, pool, &workers, &spares)
+            .into_iter()
+            .min_by_key(|name| !context.fleet.leftovers(name).is_empty())
     }
 
     /// Returns the worker to remove, unless it is the last.
     ///
-    /// Prefers a worker without storage replicas, then one that is down, then one without pods at
-    /// risk, then the smallest.
+    /// Prefers a worker without storage replicas, and then the planner's choice.
     fn best_removal<'a>(&self, ctx: &'a Context) -> Option<&'a ServerName> {
         let removed: BTreeSet<_> = self.removed().collect();
         if self.workers.len() <= removed.len() + 1 {
             return None;
         }
 
-        let staying = self
-            .workers
-            .iter()
-            .filter(|name| !removed.contains(name) && self.is_listed(name));
+        let context = plan_context(ctx);
+        let pool = context.fleet.pools.get(self.pool.as_ref()?)?;
+        let mut staying: Vec<_> = pool.with_role(Role::Worker).map(|(name, _)| name).collect();
+        staying.retain(|name| !removed.contains(name) && self.is_listed(name));
+        staying.reverse();
 
-        let cluster = self
-            .pool
-            .as_ref()
-            .and_then(|pool| ctx.status.snapshot.observed.pools.get(pool));
-        let risks = cluster
-            .map(|observed| removal_risks(&Cluster::new(observed, &[])))
-            .unwrap_or_default();
-
-        let best = staying
-            .filter_map(|name| ctx.status.server(name))
-            .min_by_key(|row| {
-                // A worker whose pods are unknown counts as the riskiest.
-                let node = ctx.status.node(row, ctx.now);
-                let at_risk = node
-                    .and(risks.get(row.name.as_str()))
-                    .map_or(usize::MAX, |risk| *risk);
-                let snapshot = &ctx.status.snapshot;
-                let data = DataRecord::current(&snapshot.fleet, &snapshot.observed, &row.name);
-                (
-                    !data.replicas().is_empty(),
-                    row.health != Health::Down,
-                    at_risk,
-                    row.capacity.map(|capacity| capacity.cores),
-                    node.map(|node| node.pods),
-                )
-            });
-        best.map(|row| &row.name)
+        removal_order(&context, pool, Capacity::default(), &staying)
+            .into_iter()
+            .min_by_key(|name| context.holds_replicas(name))
     }
 
     /// Takes the safer size or removal, lets the planner choose servers for the picked size, or
@@ -276,5 +256,18 @@ impl Picker {
                 self.gpus = TextInput::new(after.gpus.to_string());
             }
         }
+    }
+}
+
+/// Returns the planner's view of the fleet. The order of servers does not depend on the captain's site.
+fn plan_context(ctx: &Context) -> PlanContext<'_> {
+    static SITE: LazyLock<Site> = LazyLock::new(Site::default);
+
+    PlanContext {
+        fleet: &ctx.status.snapshot.fleet,
+        observed: &ctx.status.snapshot.observed,
+        now: ctx.now,
+        site: &SITE,
+        simulates_drains: false,
     }
 }

@@ -1,18 +1,15 @@
-//! The part of autoscale that follows schedules and returns borrowed workers. It acts in every mode, because
-//! an operator has confirmed each schedule and loan.
+//! The part of autoscale that follows schedules. It acts in every mode, because an operator has confirmed
+//! each schedule.
 
 use jiff::SignedDuration;
-use pooldeck_model::{ServerName, hint, pool::schedule::Limits, shell, suggest};
-use pooldeck_planner::{
-    ops::Move,
-    plan::{
-        format,
-        pods::Eviction,
-        sizing::{
-            forecast::Forecast,
-            scaling,
-            workers::{Budget, Worker},
-        },
+use pooldeck_model::{ServerName, hint, pool::schedule::Limits, suggest};
+use pooldeck_planner::plan::{
+    format,
+    pods::Eviction,
+    sizing::{
+        forecast::Forecast,
+        scaling,
+        workers::{Budget, Worker},
     },
 };
 use pooldeck_state::store::decision::Verdict;
@@ -65,7 +62,7 @@ impl Scaler<'_, '_> {
             Some(name) => format!("the pool returns to its size during schedule {name}"),
             None => format!(
                 "a schedule has ended, and the pool returns to {}",
-                format::amount(target.unscheduled)
+                format::amount(self.pool.base_size().minimum())
             ),
         }
     }
@@ -96,58 +93,13 @@ impl Scaler<'_, '_> {
         Some(Verdict::idle(reason))
     }
 
-    /// Moves a borrowed worker back once its loan has ended, or removes it if the lender is gone.
-    pub(super) fn end_loans(&self, blockers: &mut Blockers) -> Option<Verdict> {
-        let pool = self.pool;
-        let scan = &*self.scan;
-
-        let due = pool
-            .loans
-            .iter()
-            .filter(|(_, loan)| loan.until <= scan.now)
-            .map(|(name, _)| name);
-        let name = match self.first_removable(due, Eviction::MayStayPending, blockers) {
-            Removal::Possible(name) => name,
-            Removal::Blocked(obstacle) => {
-                return Some(blocked_drain(&format!("a loan has ended, but {obstacle}")));
-            }
-            Removal::NoCandidate => return None,
-        };
-
-        let lender = &pool.loans[name].lender;
-        let reason = format!("the loan of {name} from {lender} has ended");
-        let Some(lender) = scan.snapshot.fleet.pools.get(lender) else {
-            let reason = format!("{reason}, and that pool no longer exists: remove it");
-            return Some(self.remove(name, Trigger::Loan, reason));
-        };
-
-        if let Some(run) = scan.snapshot.open_run_of(&lender.name) {
-            return Some(Verdict::waiting(
-                format!("{reason}; waiting for run {}", run.id()),
-                None,
-            ));
-        }
-
-        // A move that cannot start must not hold up the pool's other changes.
-        let request = Move::one(name.clone(), pool.name.clone(), lender.name.clone());
-        Some(match scan.plan(&request.clone().into()) {
-            Ok(_) => self.change(request, Trigger::Loan, format!("{reason}: move it back")),
-            Err(error) => Verdict::blocked(
-                format!("{reason}, but {}", error.summary()),
-                error.hint.unwrap_or_else(|| {
-                    format!("see {}", shell!("pooldeck pool show {}", lender.name)).into()
-                }),
-            ),
-        })
-    }
-
     /// Removes a worker while the schedulable ones are above a scheduled maximum.
     pub(super) fn shrink_to_maximum(&self, blockers: &mut Blockers) -> Option<Verdict> {
         let amount = self.scaling.excess().format_nonzero()?;
         let schedule = self.scaling.target.limits.lowered_by.first()?;
         let reason = format!("the pool is {amount} above the maximum of schedule {schedule}");
 
-        let workers = self.scaling.above_maximum(Some(self.cluster));
+        let workers = self.scaling.above_maximum();
         let verdict = match self.first_removable(workers, Eviction::MayStayPending, blockers) {
             Removal::Possible(name) => {
                 self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}"))
@@ -162,7 +114,7 @@ impl Scaler<'_, '_> {
 
     /// Removes a worker that only a schedule needed, once its pods fit elsewhere.
     pub(super) fn release_surplus(&self, blockers: &mut Blockers) -> Option<Verdict> {
-        let workers = self.scaling.surplus(Some(self.cluster));
+        let workers = self.scaling.surplus();
         let reason = self.describe_return();
         match self.first_removable(workers, Eviction::MustReschedule, blockers) {
             Removal::Possible(name) => {
@@ -254,28 +206,20 @@ impl Scaler<'_, '_> {
 
         let starts = self.pool.schedules.iter().filter_map(|(name, schedule)| {
             let start = schedule.next(self.scan.now)?.start;
-            Some((start, Trigger::Schedule, format!("schedule {name} starts")))
+            Some((start, name))
         });
-        let ends = self.pool.loans.iter().map(|(name, loan)| {
-            (
-                loan.until,
-                Trigger::Loan,
-                format!("the loan of {name} ends"),
-            )
-        });
-
-        let Some((due, trigger, reason)) = starts.chain(ends).min_by_key(|(due, ..)| *due) else {
+        let Some((due, name)) = starts.min() else {
             return (Trigger::Schedule, Verdict::idle("no schedule applies"));
         };
         let verdict = Verdict {
             due: Some(due),
-            ..Verdict::idle(reason)
+            ..Verdict::idle(format!("schedule {name} starts"))
         };
-        (trigger, verdict)
+        (Trigger::Schedule, verdict)
     }
 }
 
-/// Returns the verdict for a drain that a schedule or loan calls for, but that cannot start.
+/// Returns the verdict for a drain that a schedule calls for, but that cannot start.
 fn blocked_drain(reason: &str) -> Verdict {
     Verdict::blocked(
         reason,

@@ -1,8 +1,8 @@
 //! Autoscale: grows a pool for its schedules, unschedulable pods, its minimum or its headroom, and
 //! removes one worker at a time.
 //!
-//! A pool gets one verdict per scan. Of the changes that can start, ending a loan comes first, then
-//! enforcing a scheduled maximum, then growth and finally scale-down.
+//! A pool gets one verdict per scan. Of the changes that can start, enforcing a scheduled maximum
+//! comes first, then growth and finally scale-down.
 //!
 //! Each reason to grow is a [`Demand`], with the spares that help within a [`Budget`]. If none do,
 //! the demand is evaluated again with larger budgets to find out which limit is in the way.
@@ -90,13 +90,9 @@ pub(super) fn decide<'a>(
     blockers.retain(|_, blocker| scan.now < blocker.recheck_at);
 
     let pod_capacity = PodCapacity::of(&scan.context, pool, cluster);
-    let scaling = Scaling::new(
-        scan.context.fleet,
-        pool,
-        scan.now,
-        Some(&pod_capacity),
-        |name| workers.contains_key(name),
-    );
+    let scaling = Scaling::new(scan.context, pool, Some(&pod_capacity), |name| {
+        workers.contains_key(name)
+    });
     let mut scaler = Scaler {
         scaling,
         simulations: Cell::new(0),
@@ -127,8 +123,6 @@ enum Trigger {
     /// The start or end of a schedule. The operator has confirmed it, so the change is automatic in
     /// every mode.
     Schedule,
-    /// The end of a loan, which is automatic likewise.
-    Loan,
     /// The pool's pods or autoscaling settings. The change is automatic only in `auto` mode.
     Autoscale,
 }
@@ -136,12 +130,9 @@ enum Trigger {
 impl Trigger {
     /// Returns what a verdict is attributed to if it concerns no particular change.
     fn usual(pool: &Pool) -> Self {
-        if pool.automation.autoscale != AutomationMode::Off {
-            Self::Autoscale
-        } else if pool.schedules.is_empty() && !pool.resized_by_schedule {
-            Self::Loan
-        } else {
-            Self::Schedule
+        match pool.automation.autoscale {
+            AutomationMode::Off => Self::Schedule,
+            _ => Self::Autoscale,
         }
     }
 }
@@ -150,7 +141,6 @@ impl From<Trigger> for Automation {
     fn from(trigger: Trigger) -> Self {
         match trigger {
             Trigger::Schedule => Self::Schedule,
-            Trigger::Loan => Self::Loan,
             Trigger::Autoscale => Self::Autoscale,
         }
     }
@@ -229,17 +219,13 @@ impl<'a> Scaler<'_, 'a> {
             return (usual, wait);
         }
 
-        // A loan or a maximum that cannot be enforced now does not hold up other changes.
+        // A maximum that cannot be enforced now does not hold up other changes.
         let is_acting = |(_, verdict): &Response| verdict.state == DecisionState::Acting;
         let for_schedule = |verdict| (Trigger::Schedule, verdict);
         let mut responses = Vec::new();
-        responses.extend(
-            self.end_loans(blockers)
-                .map(|verdict| (Trigger::Loan, verdict)),
-        );
-        responses.extend(self.shrink_to_maximum(blockers).map(for_schedule));
-        if let Some(index) = responses.iter().position(is_acting) {
-            return responses.swap_remove(index);
+        match self.shrink_to_maximum(blockers).map(for_schedule) {
+            Some(removal) if is_acting(&removal) => return removal,
+            blocked => responses.extend(blocked),
         }
 
         let growth = match self.grow(timers) {
@@ -286,7 +272,7 @@ impl<'a> Scaler<'_, 'a> {
         self.scan.await_run(pool, self.cluster)?;
         if let Some(run) = self.scan.snapshot.open_move_for(pool) {
             return Err(Verdict::waiting(
-                format!("run {} is moving one of its workers", run.id()),
+                format!("run {} is moving workers", run.id()),
                 None,
             ));
         }
@@ -329,7 +315,8 @@ impl<'a> Scaler<'_, 'a> {
             None => reason,
         };
 
-        // An operator who accepts a proposal chooses that size.
+        // An operator who accepts a proposal of autoscaling chooses that size. The planner recognizes one
+        // that a schedule is waiting for.
         if let Request::Resize(resize) = &mut request {
             resize.cause = ResizeCause::Operator;
         }
@@ -356,7 +343,6 @@ impl<'a> Scaler<'_, 'a> {
     fn empty_resize(&self, trigger: Trigger) -> Resize {
         let cause = match trigger {
             Trigger::Schedule => ResizeCause::Schedule,
-            Trigger::Loan => ResizeCause::Loan,
             Trigger::Autoscale => ResizeCause::Autoscale,
         };
         Resize {
@@ -675,7 +661,7 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Returns the workers below the utilization threshold, and keeps their timers running. Those
-    /// that are due come first, emptiest first.
+    /// that are due come first.
     fn underused(&self, timers: &mut Timers) -> Vec<Underused<'a>> {
         let settings = &self.pool.automation;
         let now = self.scan.now;
@@ -698,7 +684,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Removes the first `underused` worker that the pool can do without, or waits until it is due.
     /// If there is none, says why the first one stays.
-    fn shrink(&self, underused: &[Underused<'_>], blockers: &mut Blockers) -> Verdict {
+    fn shrink(&self, underused: &[Underused<'a>], blockers: &mut Blockers) -> Verdict {
         let pool = self.pool;
         let settings = &pool.automation;
         let cooldown = settings.scale_down_delay_after_add;
@@ -711,8 +697,20 @@ impl<'a> Scaler<'_, 'a> {
         let load = self.load();
         let capacity = self.scaling.installed(&self.scaling.schedulable);
 
+        // Of the workers that are due, the best selection comes first.
+        let is_due = |worker: &&Underused<'a>| worker.due <= self.scan.now;
+        let due: Vec<_> = underused
+            .iter()
+            .filter(is_due)
+            .map(|worker| worker.name)
+            .collect();
+        let order = workers::removal_order(&self.scan.context, pool, Capacity::default(), &due);
+        let mut underused = underused.to_vec();
+        underused[..due.len()]
+            .sort_by_cached_key(|worker| order.iter().position(|name| *name == worker.name));
+
         let mut first_obstacle = None;
-        for &Underused { name, percent, due } in underused {
+        for Underused { name, percent, due } in underused {
             let usage = format!("{name} is {percent}% requested");
 
             // Known obstacles come first, so that the pool does not wait for a worker that stays.

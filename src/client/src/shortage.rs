@@ -1,12 +1,12 @@
 //! Offers the workers of other pools when a request finds too few spares.
 
 use jiff::Timestamp;
-use pooldeck_model::{Diagnostic, PoolName, hint, pool::labels::LabelSelector};
+use pooldeck_model::{Capacity, Diagnostic, PoolName, hint, pool::labels::LabelSelector};
 use pooldeck_planner::{
     ops::{Create, Move, Request, Resize},
     plan::{
         PlanContext, PlanError, Site,
-        sizing::lending::{self, Offer},
+        sizing::offers::{self, Offer},
     },
 };
 use pooldeck_state::store::snapshot::Snapshot;
@@ -37,15 +37,12 @@ fn offers(
         Request::Resize(Resize { only, .. }) | Request::Create(Create { only, .. }) => only.clone(),
         _ => LabelSelector::default(),
     };
-    lending::offers(&context, pool, shortage.missing(), &only, is_visible)
+    offers::offers(&context, pool, shortage.missing(), &only, is_visible)
 }
 
 /// Returns the move that takes up `offers`, if the request resizes a pool.
 fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
-    let Request::Resize(Resize {
-        pool, keep_until, ..
-    }) = request
-    else {
+    let Request::Resize(Resize { pool, .. }) = request else {
         return None;
     };
     if offers.is_empty() {
@@ -61,8 +58,16 @@ fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
     Some(Move {
         servers: servers.collect(),
         to: pool.clone(),
-        until: *keep_until,
     })
+}
+
+/// Returns what the request that failed with `error` would lack even with the `offers`.
+fn still_missing(error: &PlanError, offers: &[Offer]) -> Capacity {
+    let offered = offers.iter().map(|offer| offer.capacity).sum();
+    match error {
+        PlanError::Shortage(shortage) => shortage.missing().saturating_sub(offered),
+        PlanError::Rejected(_) => Capacity::default(),
+    }
 }
 
 /// Converts `error`, and adds what the visible pools can spare.
@@ -74,13 +79,7 @@ pub(crate) fn explain(
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Diagnostic {
     let offers = offers(snapshot, request, &error, now, is_visible);
-    let offered = offers.iter().map(|offer| offer.capacity).sum();
-    let rest = match &error {
-        PlanError::Shortage(shortage) => {
-            shortage.missing().saturating_sub(offered).format_nonzero()
-        }
-        PlanError::Rejected(_) => None,
-    };
+    let rest = still_missing(&error, &offers).format_nonzero();
 
     let mut error = Diagnostic::from(error);
     let Some(first) = offers.first() else {
@@ -94,15 +93,8 @@ pub(crate) fn explain(
     }
     causes.extend(error.cause.take());
 
-    let advice = if let Some(loan) = move_for(request, &offers) {
-        let placeholder = loan.until.is_none().then_some("TIME");
-        hint!(
-            "or first borrow workers with {}",
-            Request::from(loan)
-                .operation()
-                .command()
-                .option("until", placeholder)
-        )
+    let advice = if let Some(transfer) = move_for(request, &offers) {
+        hint!("or first move workers with {}", &Request::from(transfer))
     } else {
         let release = Request::from(Resize {
             remove: first.servers.iter().cloned().collect(),
@@ -116,7 +108,7 @@ pub(crate) fn explain(
         .with_further_hint(advice)
 }
 
-/// Returns the move that would ease the shortage of a resize, if it fails for that reason.
+/// Returns the move that would end the shortage of a resize, if it fails for that reason.
 pub fn suggest_move(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Option<Move> {
     let error = pooldeck_planner::ops::plan(
         &snapshot.fleet,
@@ -126,5 +118,7 @@ pub fn suggest_move(snapshot: &Snapshot, request: &Request, now: Timestamp) -> O
         &Site::default(),
     )
     .err()?;
-    move_for(request, &offers(snapshot, request, &error, now, &|_| true))
+
+    let offers = offers(snapshot, request, &error, now, &|_| true);
+    move_for(request, &offers).filter(|_| still_missing(&error, &offers) == Capacity::default())
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use pooldeck_model::{
     Capacity, NodeStatus, Pool, PoolName, Role, ServerName,
-    pool::{labels::LabelSelector, loan::Loan, target::Target},
-    shell,
+    pool::{labels::LabelSelector, target::Target},
 };
 
 use super::placement;
 use crate::plan::{
-    Draft, PlanContext,
+    PlanContext,
     checks::stored_data,
     format,
     pods::{self, Eviction, PodImpact, WorkloadResult},
@@ -77,7 +76,7 @@ fn history_allows(context: &PlanContext<'_>, server: &ServerName, pool: &PoolNam
         && stored_data::selection_obstacle(context, server, pool).is_none()
 }
 
-/// A worker that suits the borrowing pool. Its own pool may still need it.
+/// A worker that suits the other pool. Its own pool may still need it.
 struct SuitableWorker<'a> {
     server: &'a ServerName,
     pool: &'a Pool,
@@ -156,7 +155,7 @@ pub fn offers(
 }
 
 /// Returns the schedulable workers of the other visible pools that match `only` and could join `to`.
-/// They have GPUs exactly if GPUs are `missing`, and are not borrowed themselves.
+/// They have GPUs exactly if GPUs are `missing`.
 fn suitable_workers<'a>(
     context: &PlanContext<'a>,
     to: &PoolName,
@@ -194,7 +193,6 @@ fn suitable_workers<'a>(
                 && is_selected
                 && is_working
                 && (member.capacity.gpus > 0) == (missing.gpus > 0)
-                && !pool.loans.contains_key(server)
             {
                 workers.push(SuitableWorker {
                     server,
@@ -207,44 +205,11 @@ fn suitable_workers<'a>(
     workers
 }
 
-/// Returns whether automation would leave the pool as it is without the `lent` workers.
-fn keeps_minimum(context: &PlanContext<'_>, pool: &Pool, lent: &[ServerName]) -> bool {
-    let target = Target::of(context.fleet, pool, context.now);
+/// Returns whether automation would leave the pool as it is without the `leaving` workers.
+fn keeps_minimum(context: &PlanContext<'_>, pool: &Pool, leaving: &[ServerName]) -> bool {
+    let target = Target::of(pool, context.now);
     let remaining = pool
         .installed_capacity()
-        .saturating_sub(pool.installed_capacity_of(lent));
+        .saturating_sub(pool.installed_capacity_of(leaving));
     target.limits.fits.is_empty() && remaining.covers(target.limits.min.max(target.autoscale_min))
-}
-
-/// Says which workers take over the loan of a borrowed one. Adds a caution for each one that leaves
-/// its pool without a successor, if `is_lost` accepts its loan.
-pub(crate) fn warn_of_lost_loans<R>(
-    draft: &mut Draft<R>,
-    context: &PlanContext<'_>,
-    is_lost: impl Fn(&Loan) -> bool,
-) {
-    let Some(pool) = &draft.pool else { return };
-    let policy = &draft.policy;
-    let successors = pool.loan_successors(policy.replaced_or_leaving(), &policy.joining);
-    for (old, new) in &successors {
-        let Loan { lender, until } = &pool.loans[*old];
-        draft.summary.effects.push(format!(
-            "{new} takes over the loan of {old}, and moves to {lender} from {}",
-            until.strftime("%F %R UTC")
-        ));
-    }
-
-    for (name, loan) in &pool.loans {
-        if !policy.leaving.contains(name) || successors.iter().any(|(old, _)| *old == name) {
-            continue;
-        }
-
-        let lender = &loan.lender;
-        if is_lost(loan) && context.fleet.pools.contains_key(lender) {
-            draft.summary.cautions.push(format!(
-                "{name} is borrowed, and does not return to {lender}; to return it, run {}",
-                shell!("pooldeck server move {} --to {}", name, lender)
-            ));
-        }
-    }
 }
