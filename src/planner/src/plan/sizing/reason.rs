@@ -12,14 +12,18 @@ use crate::plan::format;
 /// How many servers of an alternative are named.
 const NAMED_SERVERS: usize = 2;
 
-/// Explains the `best` choice, by the first criterion in which the `next` best is worse. Returns `None`
-/// if no server moves.
-pub(super) fn explain(goal: &Goal, best: &Choice<'_>, next: Option<&Choice<'_>>) -> Option<String> {
+/// Explains the `best` choice, by the first criterion in which the best of the `others` that come as
+/// close to the size is worse. Returns `None` if no server moves.
+pub(super) fn explain(goal: &Goal, best: &Choice<'_>, others: &[Choice<'_>]) -> Option<String> {
     if best.moved.is_empty() {
         return None;
     }
 
-    let reason = match next.filter(|next| !next.rank.keeps_unneeded) {
+    let is_as_close = |other: &&Choice<'_>| {
+        let (ours, theirs) = (best.rank, other.rank);
+        !theirs.keeps_unneeded && theirs.shortfall <= ours.shortfall && theirs.miss <= ours.miss
+    };
+    let reason = match others.iter().find(is_as_close) {
         Some(next) => compare(best, next),
         None if goal.direction == Direction::Remove => "the closest size".to_owned(),
         None => describe_waste(goal, best),
@@ -49,7 +53,7 @@ fn compare(best: &Choice<'_>, next: &Choice<'_>) -> String {
     let others = format::list(others, NAMED_SERVERS);
     let (ours, theirs) = (best.rank, next.rank);
 
-    if ours.shortfall < theirs.shortfall || others.is_empty() {
+    if others.is_empty() {
         return "the closest size".to_owned();
     }
     if ours.harm < theirs.harm {
@@ -61,9 +65,6 @@ fn compare(best: &Choice<'_>, next: &Choice<'_>) -> String {
             return format!("keeping the GPUs of {others}");
         }
         return "removing unschedulable workers and those of a schedule first".to_owned();
-    }
-    if ours.miss < theirs.miss {
-        return "the closest size".to_owned();
     }
 
     let pods = format::count(ours.evicted as usize, "pod");

@@ -159,7 +159,7 @@ fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSel
         workers,
         moved: moved.len(),
         rank: best.rank,
-        reason: reason::explain(&goal, &best, choices.next().as_ref()),
+        reason: reason::explain(&goal, &best, choices.as_slice()),
         risk: best.risk,
         near_match: None,
     })
