@@ -153,12 +153,13 @@ fn rank_removal(workers: &[Server], leaving: &[usize], amount: u64) -> Option<[u
     let count = |has: fn(&Server) -> bool| removed.iter().copied().filter(has).count() as u64;
     let labelled = count(|worker| worker.is_labelled);
     let has_room = staying.iter().any(|worker| worker.is_labelled);
+    let pods = labelled + removed.iter().map(|worker| worker.pods).sum::<u64>();
     Some([
         if has_room { 0 } else { labelled },
         count(|worker| worker.has_data),
         miss(size.0, amount, 5),
-        labelled + removed.iter().map(|worker| worker.pods).sum::<u64>(),
-        waste(size, leaving.len(), amount),
+        pods.min(1),
+        waste(size, leaving.len(), amount) + 2 * 32 * pods,
     ])
 }
 
@@ -211,8 +212,13 @@ fn previewed_worker_still_leaves_after_its_twin_has_become_emptier() {
 }
 
 #[test]
-fn shrink_by_cores_keeps_the_memory_if_it_can() {
-    let workers = [(24, 256), (24, 256), (16, 64), (32, 128)].map(|size| running(size, 2));
+fn shrink_by_cores_evicts_one_more_pod_to_keep_much_memory() {
+    let workers = [
+        running((24, 256), 2),
+        running((24, 256), 2),
+        running((16, 64), 2),
+        running((32, 128), 3),
+    ];
 
     let summary = change_cores(&fleet(&workers, &[]), "-48").unwrap().summary;
 

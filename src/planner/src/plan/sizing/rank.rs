@@ -1,7 +1,7 @@
 //! The one ranking of selections.
 //!
 //! Of the selections that meet a request, the best does the least harm to workloads, then comes closest
-//! to the size, then evicts the fewest pods, and then wastes the least.
+//! to the size, and then causes the least disruption and waste.
 
 use std::{collections::BTreeMap, ops::Add};
 
@@ -26,6 +26,9 @@ const UNNAMED_DIVISOR: u128 = 8;
 
 /// Each server counts as this much waste, so that many small ones do not move to save a few cores.
 const SERVER_OVERHEAD: Capacity = Capacity::new(4, Bytes(0));
+
+/// Each evicted pod counts as this much waste, so that a pool does not lose half its memory to spare one.
+const POD_OVERHEAD: Capacity = Capacity::new(2, Bytes(0));
 
 /// One GPU outweighs any number of the other reasons in [`Rank::reluctance`].
 const GPU_RELUCTANCE: i64 = 1 << 20;
@@ -53,9 +56,12 @@ pub(crate) struct Rank {
     pub reluctance: i64,
     /// The deviation from the amount, or zero if that is close enough.
     pub miss: u128,
-    pub evicted: u32,
-    /// The [`score`] of the difference from the amount, of the unnamed resources and of the servers' overhead.
+    /// No waste justifies an eviction if the request can be met without any.
+    pub evicts: bool,
+    /// The [`score`] of the difference from the amount, of the unnamed resources, and of the overhead of
+    /// the servers and the evicted pods.
     pub waste: u128,
+    pub evicted: u32,
     /// The remaining fields break ties between equal servers.
     pub delay: u32,
     /// Rises as the workers concentrate in fewer zones.
@@ -74,6 +80,7 @@ impl Add for Rank {
             harm: self.harm + other.harm,
             reluctance: self.reluctance + other.reluctance,
             miss: self.miss + other.miss,
+            evicts: self.evicts || other.evicts,
             evicted: self.evicted + other.evicted,
             waste: self.waste + other.waste,
             delay: self.delay + other.delay,
@@ -151,11 +158,13 @@ impl Goal {
                     + i64::from(reuses_restricted && !server.is_restricted)
             };
 
+            let overhead = score(SERVER_OVERHEAD) + u128::from(server.pods) * score(POD_OVERHEAD);
             ranks.push(Rank {
                 harm: server.harm,
                 reluctance,
                 evicted: server.pods,
-                waste: score(SERVER_OVERHEAD) + score(unnamed) / UNNAMED_DIVISOR,
+                evicts: server.pods > 0,
+                waste: overhead + score(unnamed) / UNNAMED_DIVISOR,
                 delay: server.delay,
                 position,
                 ..Rank::default()

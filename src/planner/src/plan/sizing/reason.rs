@@ -76,7 +76,7 @@ fn compare(best: &Choice<'_>, next: &Choice<'_>) -> String {
         let size: Capacity = worker_option::usable_total(&next.moved);
         let servers = format::count(next.moved.len(), "server");
         return format!(
-            "the least waste; with {others}, {servers} and {} would leave",
+            "the least waste; with {others}, {servers} with {} would leave",
             format::size(size)
         );
     }

@@ -213,7 +213,10 @@ fn best_of_each_total(
             _ => (total.memory.0 / Bytes::gib(1).0) >> coarseness,
         };
         let staying: Vec<_> = partial.staying.iter().copied().map(amounts).collect();
-        let key = (total.cores >> coarseness, memory, total.gpus, staying);
+        let amounts = (total.cores >> coarseness, memory, total.gpus);
+
+        // A selection without evictions loses its advantage if a later group adds one.
+        let key = (amounts, staying, partial.rank.evicts);
 
         if best.get(&key).is_none_or(|known| partial.rank < known.rank) {
             best.insert(key, partial);
