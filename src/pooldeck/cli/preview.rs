@@ -1,13 +1,14 @@
 //! Renders the review of a plan.
 
+use pooldeck_model::Capacity;
 use pooldeck_planner::{
     ops::{Plan, Request},
-    plan::{MemberChange, command::with_program},
+    plan::command::with_program,
 };
 use pooldeck_state::status::{
     Health,
     format::count,
-    review::{Change, Finding, PlanReview},
+    review::{Change, Finding, MemberGroup, PlanReview},
     workloads::WorkloadTable,
 };
 
@@ -96,8 +97,8 @@ fn body(
     }
 
     for (symbol, changes) in [("+", &summary.incoming), ("-", &summary.outgoing)] {
-        for text in members(changes) {
-            lines.extend(item(style, Tone::Plain, symbol, &text));
+        for group in MemberGroup::all(changes, size) {
+            lines.extend(item(style, Tone::Plain, symbol, &group.to_string()));
         }
     }
     for effect in &review.effects {
@@ -203,28 +204,14 @@ pub fn item(style: OutputStyle, tone: Tone, symbol: &str, text: &str) -> Vec<Sty
     lines
 }
 
-/// Describes servers, grouping those with the same role, size and previous pool.
-fn members(changes: &[MemberChange]) -> Vec<String> {
-    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
-    for change in changes {
-        let cores = count(change.capacity.cores as usize, "core");
-        let kind = format!(
-            "{}, {cores}, {}{}{}",
-            change.role,
-            change.capacity.memory,
-            change.capacity.gpu_suffix(),
-            change.origin_suffix()
-        );
-        match groups.iter_mut().find(|(other, _)| *other == kind) {
-            Some((_, names)) => names.push(change.server.as_str()),
-            None => groups.push((kind, vec![change.server.as_str()])),
-        }
-    }
-
-    groups
-        .iter()
-        .map(|(kind, names)| format!("{}  {kind}", names.join(" ")))
-        .collect()
+/// Formats a server's size: `16 cores, 62.7 GiB`.
+fn size(capacity: Capacity) -> String {
+    format!(
+        "{}, {}{}",
+        capacity.cpus(),
+        capacity.memory,
+        capacity.gpu_suffix()
+    )
 }
 
 /// Renders the pool's figures before and after the plan, including the share that pods request.

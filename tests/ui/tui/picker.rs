@@ -285,7 +285,7 @@ fn best_fit_never_turns_growth_into_no_change() {
     let plan = Driver::at("jj R +4 Down = Enter Y").submitted_plan();
     assert_eq!(plan.summary.incoming.len(), 1);
     Driver::at("jj R 100 Down = Enter")
-        .shows("Risks")
+        .shows("Summary")
         .shows("No server is added");
 }
 

@@ -86,8 +86,8 @@ fn resize_under_autoscaling_is_a_risk_that_can_be_held() {
             .autoscale = AutomationMode::Auto;
     });
     let mut ui = Driver::on(autoscaled, GROW);
-    ui.shows("Risks")
-        .shows("may reverse this")
+    ui.shows("may reverse this")
+        .lacks("in the review")
         .press("F 3d Enter")
         .lacks("may reverse this");
     let Request::Resize(resize) = ui.press("Y").submitted_plan().request else {

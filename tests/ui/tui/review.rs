@@ -122,6 +122,35 @@ fn small_review_shows_the_workloads_at_risk_and_names_the_change() {
 }
 
 #[test]
+fn review_starts_with_the_worst_risk_and_the_totals() {
+    for (keys, verdict, totals) in [
+        ("jj R +80 Enter", "✓ No risks found", "Cores 96 → 176 +80"),
+        ("jj R 12 Enter", "✕ ", "Cores 96 → 12 -84"),
+    ] {
+        let text = Driver::at(keys).text();
+        let rows: Vec<_> = text.lines().skip(2).take(3).collect();
+        assert!(rows[0].contains(verdict), "{text}");
+        assert!(rows.iter().any(|row| row.contains(totals)), "{text}");
+    }
+}
+
+#[test]
+fn equal_servers_share_a_line() {
+    let text = Driver::at("jj R +48 Enter").text();
+    assert_eq!(text.matches("worker, 16 cores").count(), 1, "{text}");
+}
+
+#[test]
+fn move_shows_both_pools_and_names_the_one_to_type() {
+    Driver::at("2 /s11 Enter")
+        .choose("Move s11 to lab")
+        .shows("web: Cores 96 → 84")
+        .shows("lab: Cores 36 → 48")
+        .shows("Confirm move from web")
+        .shows("Type web to confirm");
+}
+
+#[test]
 fn planning_again_clears_the_typed_name() {
     let mut ui = Driver::at(SHRINK);
     ui.press("web Tab r Enter").wrote_nothing();

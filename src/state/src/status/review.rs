@@ -3,9 +3,10 @@
 use std::{
     cmp::{Ordering, Reverse},
     collections::BTreeMap,
+    fmt,
 };
 
-use pooldeck_model::{Bytes, Pool, Role, cluster::pods::Resources};
+use pooldeck_model::{Bytes, Capacity, Pool, Role, ServerName, cluster::pods::Resources};
 use pooldeck_planner::{
     ops::Plan,
     plan::{
@@ -181,6 +182,45 @@ impl PlanReview {
             plan.next.as_deref().zip(review.next.as_deref())
         })
         .skip(1)
+    }
+}
+
+/// Servers that join or leave a pool, and have the same role, size and previous pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberGroup<'a> {
+    pub servers: Vec<&'a ServerName>,
+    /// Such as `worker, 16 cores, 63 GiB`.
+    pub description: String,
+}
+
+impl<'a> MemberGroup<'a> {
+    /// Groups `changes` in their order. Sizes are equal if `format_size` gives the same text.
+    pub fn all(changes: &'a [MemberChange], format_size: impl Fn(Capacity) -> String) -> Vec<Self> {
+        let mut groups: Vec<Self> = Vec::new();
+        for change in changes {
+            let size = format_size(change.capacity);
+            let description = format!("{}, {size}{}", change.role, change.origin_suffix());
+            match groups
+                .iter_mut()
+                .find(|group| group.description == description)
+            {
+                Some(group) => group.servers.push(&change.server),
+                None => groups.push(Self {
+                    servers: vec![&change.server],
+                    description,
+                }),
+            }
+        }
+        groups
+    }
+}
+
+impl fmt::Display for MemberGroup<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for server in &self.servers {
+            write!(f, "{server} ")?;
+        }
+        write!(f, " {}", self.description)
     }
 }
 

@@ -1,10 +1,10 @@
-//! The review of a plan, with its risks first. Only the displayed plan can be confirmed.
+//! The review of a plan, with its worst risk and its totals first. Only the displayed plan can be confirmed.
 //!
 //! The screen plans again whenever the fleet status changes, but keeps showing the first plan. If a
 //! later plan is worse, an error blocks the confirmation until the operator asks for a new plan.
 //! Only a plan that still lacks the checks of its workloads is replaced, as they arrive.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use crossterm::event::Event;
 use pooldeck_model::{
@@ -17,7 +17,7 @@ use pooldeck_planner::{
 use pooldeck_state::{
     status::{
         Health, format,
-        review::{Change, PlanReview, RequestedShare, RequestedShares},
+        review::{Change, Finding, MemberGroup, PlanReview, RequestedShare, RequestedShares},
         workloads::{WorkloadRow, WorkloadTable},
     },
     store::command::CommandKind,
@@ -49,6 +49,7 @@ use crate::{
 
 const ERROR_TITLE: &str = "Cannot apply";
 const CHANGE_LABEL_WIDTH: usize = 17;
+const FIGURE_GAP: &str = "   ";
 const MAX_DETAILS: usize = 200;
 const CHART_HEIGHT: u16 = 14;
 const MIN_HEIGHT_FOR_CHARTS: u16 = 34;
@@ -297,12 +298,18 @@ impl Screen for Review {
         let column_width = if is_wide { area.width / 2 } else { area.width };
         let mut text = Paragraphs::new(theme, column_width - PANEL_MARGIN);
 
-        // The risks of all plans come first, then their changes, and then their checks and steps.
-        let plans = || std::iter::once((&**first, review)).chain(review.following(first));
-        let mut effects = Vec::new();
+        // The summary comes first, then the risks of all plans, their changes, and their checks and
+        // steps.
+        let plans: Vec<_> = std::iter::once((&**first, review))
+            .chain(review.following(first))
+            .collect();
+        let mut effects = vec![self.summary_section(theme, &plans, &mut text)];
         let mut steps = Vec::new();
-        for (plan, review) in plans() {
-            let mut sections = self.risk_sections(theme, plan, review, &mut text);
+        let riskiest = worst_risk(&plans).map(|(index, _)| index);
+        for (index, &(plan, review)) in plans.iter().enumerate() {
+            let summarized = usize::from(riskiest == Some(index));
+            let risks = &review.risks[summarized..];
+            let mut sections = self.risk_sections(theme, risks, &review.workloads, &mut text);
             if first.next.is_some() {
                 for section in &mut sections {
                     section.title.push_span(format!(": {}", plan.summary.title));
@@ -310,7 +317,7 @@ impl Screen for Review {
             }
             effects.extend(sections);
         }
-        for (plan, review) in plans() {
+        for &(plan, review) in &plans {
             let [changes, checks] = effect_sections(ctx, plan, review, &mut text);
             effects.push(changes);
             steps.push(checks);
@@ -465,11 +472,16 @@ impl Review {
     /// Draws the confirmation panel in rows taken from the end of `area`.
     fn render_confirmation(&self, ctx: &Context, area: &mut Rect, buf: &mut Buffer) {
         let mut title = Line::from("Confirm");
-        title.extend(pool::env_tag(ctx, self.request.pool()));
         if let Request::Move(request) = &self.request
-            && let Some(tag) = pool::env_tag(ctx, Some(&request.to))
+            && let Some(source) = self.request.pool()
         {
-            title.extend([format!(" to {}", request.to).into(), tag]);
+            // The name to type is that of the source.
+            title.push_span(format!(" move from {source}"));
+            title.extend(pool::env_tag(ctx, Some(source)));
+            title.push_span(format!(" to {}", request.to));
+            title.extend(pool::env_tag(ctx, Some(&request.to)));
+        } else {
+            title.extend(pool::env_tag(ctx, self.request.pool()));
         }
 
         let (prompt, style) = self.prompt(ctx, area.width - PANEL_MARGIN);
@@ -562,28 +574,62 @@ impl Review {
         lines
     }
 
-    /// Returns the risks of a plan, and the workloads that are not certain to keep running.
+    /// Returns the worst risk of all `plans`, and the totals of each.
+    ///
+    /// Its height does not depend on the number of servers or workloads, so that it is visible
+    /// beside the confirmation.
+    fn summary_section(
+        &self,
+        theme: &Theme,
+        plans: &[(&Plan, &PlanReview)],
+        text: &mut Paragraphs,
+    ) -> Section {
+        let pool_prefix = |plan: &Plan| match &plan.pool {
+            Some(pool) if plans.len() > 1 => format!("{}: ", pool.name),
+            _ => String::new(),
+        };
+
+        if let Some((index, risk)) = worst_risk(plans) {
+            let (plan, _) = plans[index];
+            text.finding(
+                risk.health,
+                &(pool_prefix(plan) + &self.names.text(&risk.text)),
+            );
+        }
+        for (plan, _) in plans {
+            if let Some(reason) = &plan.summary.cannot_shrink {
+                text.error(Health::Degraded, reason);
+            }
+        }
+        if text.lines.is_empty() && self.applicable().is_some() {
+            text.finding(Health::Ok, "No risks found");
+        }
+
+        for (plan, review) in plans {
+            if !review.temporary {
+                describe_totals(theme, pool_prefix(plan), &review.changes, text);
+            }
+            if let Some(size) = &plan.summary.pods.certain_size {
+                text.hanging(theme.muted("· "), &size.describe(), Style::new());
+            }
+        }
+        text.section("Summary")
+    }
+
+    /// Returns the `risks`, and the workloads that are not certain to keep running.
     fn risk_sections(
         &self,
         theme: &Theme,
-        plan: &Plan,
-        review: &PlanReview,
+        risks: &[Finding],
+        workloads: &WorkloadTable,
         text: &mut Paragraphs,
     ) -> [Section; 2] {
-        let summary = &plan.summary;
-
-        if let Some(reason) = &summary.cannot_shrink {
-            text.error(Health::Degraded, reason);
-        }
-        for risk in &review.risks {
+        for risk in risks {
             text.finding(risk.health, &self.names.text(&risk.text));
         }
-        if let Some(size) = &summary.pods.certain_size {
-            text.hanging(theme.muted("· "), &size.describe(), Style::new());
-        }
-        let risks = text.section("Risks");
+        let risks = text.section("Other risks");
 
-        let mut at_risk = review.workloads.clone();
+        let mut at_risk = workloads.clone();
         at_risk.rows.retain(WorkloadRow::is_at_risk);
         workload_table(theme, &at_risk, text);
         [risks, text.section("Workloads at risk")]
@@ -616,6 +662,43 @@ impl Review {
         }
         [steps, text.section("Details")]
     }
+}
+
+/// Returns the worst risk of all `plans`, with the index of its plan. It is that plan's first risk.
+fn worst_risk<'a>(plans: &[(&Plan, &'a PlanReview)]) -> Option<(usize, &'a Finding)> {
+    plans
+        .iter()
+        .enumerate()
+        .filter_map(|(index, (_, review))| Some((index, review.risks.first()?)))
+        .min_by_key(|(_, risk)| Reverse(risk.health))
+}
+
+/// Adds `prefix` and figures such as `Cores 104 → 88 -16`, as many on each line as fit.
+fn describe_totals(theme: &Theme, prefix: String, changes: &[Change], text: &mut Paragraphs) {
+    if changes.is_empty() {
+        return;
+    }
+
+    let mut line = Line::from(vec!["  ".into(), prefix.into()]);
+    let indent = line.width();
+    for change in changes {
+        let figure = Line::from(vec![
+            theme.muted(format!("{} ", change.label)),
+            format!("{} → ", change.before).into(),
+            theme.bold(change.after.clone()),
+            Span::styled(format!(" {}", change.delta), theme.changing),
+        ]);
+
+        if line.width() > indent {
+            if line.width() + FIGURE_GAP.len() + figure.width() > text.width.into() {
+                text.line(std::mem::replace(&mut line, " ".repeat(indent).into()));
+            } else {
+                line.push_span(FIGURE_GAP);
+            }
+        }
+        line.extend(figure);
+    }
+    text.line(line);
 }
 
 /// Returns a plan's changes to the pool, and the workloads and checks that raise no concern.
@@ -662,50 +745,46 @@ fn press(ctx: &Context, command: Command, action: &'static str) -> Line<'static>
     ])
 }
 
-/// Adds a line for each server that leaves or joins the pool.
+/// Adds the servers that leave or join the pool, with equal ones together.
 fn describe_members(ctx: &Context, plan: &Plan, text: &mut Paragraphs) {
     let theme = ctx.theme();
     let summary = &plan.summary;
 
     for (sign, style, members) in [
-        ("-", theme.down, &summary.outgoing),
-        ("+", theme.ok, &summary.incoming),
+        ("- ", theme.down, &summary.outgoing),
+        ("+ ", theme.ok, &summary.incoming),
     ] {
-        for member in members {
-            let zone = ctx
-                .status
-                .server(&member.server)
-                .and_then(|row| row.zone.as_ref())
-                .map(|zone| format!(", zone {zone}"))
-                .unwrap_or_default();
-            text.line(vec![
-                Span::styled(format!("{sign} {}  ", member.server), style),
-                format!(
-                    "{}, {}{zone}{}",
-                    member.role,
-                    servers::size(member.capacity),
-                    member.origin_suffix()
-                )
-                .into(),
-            ]);
+        for group in MemberGroup::all(members, servers::size) {
+            let zones: BTreeSet<_> = group
+                .servers
+                .iter()
+                .map(|name| ctx.status.server(name)?.zone.as_ref())
+                .collect();
+            let zones = match Vec::from_iter(zones)[..] {
+                [Some(zone)] => format!(", zone {zone}"),
+                [None, ..] => String::new(),
+                ref several => format!(", {} zones", several.len()),
+            };
+            text.hanging(
+                Span::styled(sign, style),
+                &format!("{group}{zones}"),
+                Style::new(),
+            );
         }
     }
 }
 
-/// Adds the pool's totals and the pods' requests, before and after the change.
+/// Adds the pods' requests before and after the change, and the figures that the summary omits.
 fn describe_capacity(theme: &Theme, review: &PlanReview, text: &mut Paragraphs) {
     let has_shares = review
         .requested
         .is_some_and(|shares| shares.labeled().next().is_some());
     if review.temporary && (!review.changes.is_empty() || has_shares) {
         text.styled("While servers are out of service:", theme.dim);
+        for change in &review.changes {
+            text.line(change_line(theme, change, CHANGE_LABEL_WIDTH));
+        }
     }
-    text.lines.extend(
-        review
-            .changes
-            .iter()
-            .map(|change| change_line(theme, change, CHANGE_LABEL_WIDTH)),
-    );
 
     for (label, RequestedShare { before, after }) in review
         .requested

@@ -164,7 +164,7 @@ impl Field {
 pub struct FieldNames(Vec<(String, String)>);
 
 impl FieldNames {
-    /// Takes pairs of a flag or field ID, such as `--backup-to`, and its label.
+    /// Takes pairs of a flag, field ID or command, such as `--backup-to`, and its label.
     pub fn new(pairs: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
         Self(
             pairs
@@ -174,8 +174,8 @@ impl FieldNames {
         )
     }
 
-    /// Rewrites ``pass `--control-planes 1` `` as `set Control planes to 1`. Other quoted text, such
-    /// as a whole command, is unchanged.
+    /// Rewrites ``pass `--control-planes 1` `` as `set Control planes to 1`. Other quoted text is
+    /// unchanged.
     pub fn text(&self, text: &str) -> String {
         let mut result = String::new();
         let mut rest = text;
@@ -184,7 +184,10 @@ impl FieldNames {
         {
             rest = after;
 
-            let (name, value) = quoted.split_once(' ').unwrap_or((quoted, ""));
+            let (name, value) = match quoted.split_once(' ') {
+                Some(parts) if self.0.iter().all(|(name, _)| name != quoted) => parts,
+                _ => (quoted, ""),
+            };
             let Some((_, label)) = self.0.iter().find(|(flag, _)| flag == name) else {
                 result.extend([before, "`", quoted, "`"]);
                 continue;

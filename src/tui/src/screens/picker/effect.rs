@@ -56,7 +56,7 @@ impl Picker {
             self.describe_requests(theme, row, review.as_ref(), &mut text);
         }
 
-        let fields = self.field_names(ctx);
+        let fields = self.field_names(ctx, "in the review");
         text.gap();
         match &self.result {
             Some(Err(error)) => self.describe_error(ctx, error, &fields, &mut text),

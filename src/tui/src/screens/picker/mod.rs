@@ -516,7 +516,9 @@ impl Picker {
     }
 
     /// Returns the labels of the fields by the CLI flags that the planner's hints name.
-    fn field_names(&self, ctx: &Context) -> FieldNames {
+    ///
+    /// `keep_until` follows the key for `--keep-until`, which works only in the review.
+    fn field_names(&self, ctx: &Context, keep_until: &str) -> FieldNames {
         let flags = [
             ("--cores", Focus::Cores),
             ("--memory", Focus::Memory),
@@ -538,10 +540,11 @@ impl Picker {
         }
 
         let best_fit = format!("best fit ({})", ctx.key(Command::BestFit));
-        let keep = format!("{} in the review", ctx.key(Command::Fix));
+        let keep = format!("{} {keep_until}", ctx.key(Command::Fix));
         names.extend([
             ("--accept-less", best_fit.as_str()),
             ("--keep-until", keep.as_str()),
+            ("pooldeck server list", "the list of servers"),
         ]);
         FieldNames::new(names)
     }
@@ -620,7 +623,9 @@ impl Picker {
         }
 
         match self.request(&ctx.status) {
-            Ok(Some(request)) => ctx.push(Review::new(request).naming(self.field_names(ctx))),
+            Ok(Some(request)) => {
+                ctx.push(Review::new(request).naming(self.field_names(ctx, "(keep until)")));
+            }
             Ok(None) => {
                 self.focus = Focus::Cores;
                 ctx.warn("Type a size or pick workers first.");
