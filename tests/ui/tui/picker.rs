@@ -71,6 +71,9 @@ fn typed_size_is_the_same_in_picker_review_and_plan() {
         ("+32 Tab +1", 128, "Y"),
         ("Tab 500", 128, "Y"),
         ("Tab 282", 72, "web Enter"),
+        ("Tab +100GiB", 128, "Y"),
+        ("Tab 0.48 Space TiB", 128, "Y"),
+        ("Tab 0.53T", 128, "Y"),
     ] {
         let change = format!("96 → {cores}");
         let mut ui = Driver::at("jj R");
@@ -90,6 +93,42 @@ fn impossible_size_cannot_be_applied() {
     Driver::at("jj R 99999999999 Enter")
         .shows("Cores: invalid number")
         .lacks("Review");
+}
+
+#[test]
+fn invalid_size_is_shown_as_typed_and_has_no_preview() {
+    for (keys, typed, error) in [
+        ("1.5", "[1.5 ]", "Cores: invalid number"),
+        ("1k", "[1k ]", "Cores: invalid number"),
+        ("Tab 1tb", "[1tb ]", "Memory: missing or unknown unit"),
+        ("Tab +.5T", "[+.5T ]", "Memory: invalid quantity"),
+    ] {
+        let mut ui = Driver::at("jj R");
+        ui.press(keys).shows(typed).shows(error);
+        ui.lacks("→").lacks("- remove");
+        ui.press("Enter").lacks("Review");
+    }
+}
+
+#[test]
+fn long_size_keeps_its_sign_in_view() {
+    Driver::at("jj R Tab -1024GiB").shows("[-1024GiB ]");
+}
+
+#[test]
+fn effect_starts_with_the_worst_risk_and_scrolls() {
+    let text = Driver::at("jj R 12").text_at(80, 60);
+    let position = |part| text.find(part).expect(&text);
+    assert!(position("│ ✕ ") < position("│ = "), "{text}");
+
+    for (keys, hint, scroll) in [
+        ("", "PgDn for more", "PgDn"),
+        ("Down", "Tab for more", "Tab End"),
+    ] {
+        let mut ui = Driver::at("jj R 12");
+        ui.press(keys).shows(hint).shows("96 → 12");
+        ui.press(scroll).lacks("96 → 12");
+    }
 }
 
 #[test]

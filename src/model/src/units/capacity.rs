@@ -264,6 +264,15 @@ impl FromStr for Bytes {
     }
 }
 
+/// Appends `GiB` to a number without a unit, for input beside a label or column that names that unit.
+pub fn with_default_gib(text: &str) -> String {
+    if text.ends_with(|last: char| last.is_ascii_digit() || last == '.') {
+        format!("{text}GiB")
+    } else {
+        text.to_owned()
+    }
+}
+
 fn malformed_quantity(text: &str) -> Diagnostic {
     Diagnostic::invalid_input(
         format!("invalid quantity `{text}`"),

@@ -277,7 +277,7 @@ pub struct Resize {
 }
 
 /// Parses a number of cores or GPUs, or a change of one.
-pub(super) fn parse_count<T: FromStr>(text: &str) -> Result<T, &'static str> {
+pub fn parse_count<T: FromStr>(text: &str) -> Result<T, &'static str> {
     text.parse().map_err(|_| "use a whole number, such as 8")
 }
 

@@ -1,47 +1,74 @@
 //! The Effect panel: how the selection changes the pool, and what the planner found.
 
 use pooldeck_model::Diagnostic;
-use pooldeck_planner::{ops::Plan, plan::pods::Allocatable};
+use pooldeck_planner::ops::Plan;
 use pooldeck_state::status::{
     Health, PoolRow,
-    review::{Change, PlanReview},
+    review::{Change, Finding, PlanReview},
 };
 use ratatui::{
+    buffer::Buffer,
     layout::Rect,
     style::Style,
     text::{Line, Span},
 };
 
-use super::{CapacityChange, FieldError, Picker};
+use super::{CapacityChange, FieldError, Focus, Picker};
 use crate::{
     Theme,
     actions::names,
     context::Context,
     keymap::Command,
     screens::{pool, review::change_line, usage::requested_percent},
-    widgets::{field::FieldNames, gauge, text::Paragraphs},
+    widgets::{
+        field::FieldNames,
+        gauge, panel,
+        text::{Paragraphs, Section},
+    },
 };
 
 const MIN_HEIGHT_FOR_GAUGES: u16 = 15;
 const MIN_WIDTH_FOR_DELTAS: u16 = 30;
-const MIN_WIDTH_FOR_NOTES: u16 = 50;
 const MAX_DETAILS_PER_RISK: usize = 3;
 
 impl Picker {
+    /// Draws the panel. If its content does not fit, the title has the key that scrolls it.
+    pub(super) fn render_effect(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let inner = panel(theme, "").inner(area);
+        let lines = self.effect(ctx, inner);
+
+        let mut title = Line::from("Effect");
+        if self.focus == Focus::Effect {
+            title = Span::styled("▶ Effect", theme.accent).into();
+        } else if lines.len() > inner.height.into() && self.focus != Focus::Addons {
+            // The table uses the page keys itself.
+            let key = ctx.key(match self.focus {
+                Focus::Servers => Command::Next,
+                _ => Command::PageDown,
+            });
+            title.push_span(theme.muted(format!(" ({key} for more)")));
+        }
+        self.effect_scroll
+            .render(theme, vec![Section { title, lines }], area, buf);
+    }
+
     /// Returns the content of the panel.
     ///
     /// The totals follow the selection at once. The rest follows when the plan arrives.
-    pub(super) fn effect(&self, ctx: &Context, area: Rect) -> Vec<Line<'static>> {
+    fn effect(&self, ctx: &Context, area: Rect) -> Vec<Line<'static>> {
         let theme = ctx.theme();
         let mut text = Paragraphs::new(theme, area.width);
-        self.describe_totals(ctx, &mut text);
+        if !self.has_invalid_size() {
+            self.describe_totals(ctx, &mut text);
+        }
 
         if !self.errors.is_empty() {
             text.gap();
             for FieldError { field, error } in &self.errors {
                 text.error(Health::Down, &error.clone().context(field.label()));
             }
-            return text.limit(area.height.into());
+            return text.lines;
         }
 
         let review = self
@@ -60,7 +87,7 @@ impl Picker {
         text.gap();
         match &self.result {
             Some(Err(error)) => self.describe_error(ctx, error, &fields, &mut text),
-            Some(Ok(plan)) => self.describe_plan(ctx, plan, &mut text),
+            Some(Ok(_)) => (),
             None if self.has_target() || !self.changes.is_empty() => {
                 text.styled("Checking…", theme.dim);
             }
@@ -70,15 +97,14 @@ impl Picker {
         if let Some(plan) = self.planned()
             && let Some(review) = &review
         {
-            for risk in &review.risks {
-                text.finding(risk.health, &fields.text(&risk.text));
-                for detail in risk.details.iter().take(MAX_DETAILS_PER_RISK) {
-                    text.hanging("  ".into(), detail, theme.dim);
-                }
-            }
-            describe_background(theme, plan, review, area.height, &mut text);
+            // The way to avoid the worst risk follows it directly, because the others may not fit.
+            let (worst, others) = review.risks.split_at(review.risks.len().min(1));
+            describe_risks(theme, worst, &fields, &mut text);
+            self.describe_plan(ctx, plan, &mut text);
+            describe_risks(theme, others, &fields, &mut text);
+            describe_background(theme, plan, review, &mut text);
         }
-        text.limit(area.height.into())
+        text.lines
     }
 
     /// Adds the cores, memory, GPUs and workers before and after the change.
@@ -236,38 +262,21 @@ impl Picker {
     }
 }
 
-/// Adds the passed checks and the plan's notes, up to the first that would exceed `height` lines.
-fn describe_background(
-    theme: &Theme,
-    plan: &Plan,
-    review: &PlanReview,
-    height: u16,
-    text: &mut Paragraphs,
-) {
-    let allocatable: Vec<_> = plan
-        .summary
-        .allocatable
-        .iter()
-        .flat_map(Allocatable::describe)
-        .collect();
-    let mut notes: Vec<_> = plan.summary.effects.iter().chain(&allocatable).collect();
-    if text.width >= MIN_WIDTH_FOR_NOTES {
-        notes.extend(&plan.summary.notes);
-    }
-
-    let checks = review
-        .checks
-        .iter()
-        .map(|check| (Span::styled("✓ ", theme.ok), &check.text, Style::new()));
-    let bullets = notes
-        .into_iter()
-        .map(|note| (theme.muted("· "), note, theme.dim));
-    for (symbol, line, style) in checks.chain(bullets) {
-        let length = text.lines.len();
-        text.hanging(symbol, line, style);
-        if text.lines.len() > height.into() {
-            text.lines.truncate(length);
-            break;
+fn describe_risks(theme: &Theme, risks: &[Finding], fields: &FieldNames, text: &mut Paragraphs) {
+    for risk in risks {
+        text.finding(risk.health, &fields.text(&risk.text));
+        for detail in risk.details.iter().take(MAX_DETAILS_PER_RISK) {
+            text.hanging("  ".into(), detail, theme.dim);
         }
+    }
+}
+
+/// Adds the passed checks and the plan's notes.
+fn describe_background(theme: &Theme, plan: &Plan, review: &PlanReview, text: &mut Paragraphs) {
+    for check in &review.checks {
+        text.finding(check.health, &check.text);
+    }
+    for note in review.effects.iter().chain(&plan.summary.notes) {
+        text.hanging(theme.muted("· "), note, theme.dim);
     }
 }

@@ -43,6 +43,7 @@ use crate::{
         field::FieldNames,
         input::{Filter, TextInput, typed_char},
         table::KeyedTable,
+        text::ScrollView,
     },
 };
 
@@ -62,6 +63,7 @@ enum Focus {
     Selector,
     RunsWorkloads,
     Servers,
+    Effect,
 }
 
 impl Focus {
@@ -78,7 +80,12 @@ impl Focus {
             Self::Selector => "Selector",
             Self::RunsWorkloads => "Pods on control planes",
             Self::Servers => "Servers",
+            Self::Effect => "Effect",
         }
+    }
+
+    const fn is_size(self) -> bool {
+        matches!(self, Self::Cores | Self::Memory | Self::Gpus)
     }
 
     const fn is_choice(self) -> bool {
@@ -117,7 +124,7 @@ pub struct Picker {
     name: TextInput,
     /// The target cores: a total, or a change such as `+32`. `memory` and `gpus` have the same forms.
     cores: TextInput,
-    /// In GiB.
+    /// In GiB, unless it has a unit.
     memory: TextInput,
     gpus: TextInput,
     control_plane_count: u8,
@@ -152,6 +159,7 @@ pub struct Picker {
     filter_selector: Option<Result<LabelSelector, Diagnostic>>,
     table: KeyedTable<ServerName>,
     filter: Filter,
+    effect_scroll: ScrollView,
     planning: Planning,
     /// The plan for the current input, once it has arrived.
     result: Option<PlanResult>,
@@ -187,6 +195,7 @@ impl Screen for Picker {
                 vec![review, (Command::Mark, "change"), next_field, pick_servers]
             }
             Focus::Endpoint | Focus::Selector => vec![review, next_field, pick_servers],
+            Focus::Effect => vec![review, (Command::Down, "scroll"), next_field],
             Focus::Addons => [vec![review], self.addons.hints(), vec![next_field]].concat(),
             Focus::Servers => {
                 let mut hints = vec![review, (Command::Mark, "toggle")];
@@ -235,15 +244,15 @@ impl Screen for Picker {
     }
 
     fn on_text(&mut self, ctx: &mut Context, event: &Event) -> bool {
-        // Any key clears the pending sign, so only a digit directly after it starts a number.
+        // Any key clears the pending sign, so only a digit or point directly after it starts a number.
         let is_digit = typed_digit(event).is_some();
         if let Some(pending) = self.pending_sign.take()
-            && is_digit
+            && (is_digit || typed_char(event) == Some('.'))
         {
             self.start_relative_size(pending);
         }
 
-        if self.focus == Focus::Servers && is_digit {
+        if matches!(self.focus, Focus::Servers | Focus::Effect) && is_digit {
             ctx.warn(&format!(
                 "To set a total, press {} and type it in Cores.",
                 ctx.key(Command::Next)
@@ -252,12 +261,7 @@ impl Screen for Picker {
         }
 
         let had_target = self.has_target();
-        let consumed = self.edit_field(event);
-        if matches!(self.focus, Focus::Cores | Focus::Memory)
-            && typed_char(event).is_some_and(char::is_uppercase)
-        {
-            ctx.warn("Type a number without a unit.");
-        }
+        let consumed = self.edit_field(ctx, event);
 
         // The planner selected these servers for the size that was just erased.
         if had_target && !self.has_target() {
@@ -347,7 +351,10 @@ impl Screen for Picker {
                 self.focus = Focus::Cores;
             }
             (_, Focus::Servers) => return self.table.on_command(command),
-            (Command::Down | Command::Mark | Command::Top | Command::PageDown, _) => {
+            (_, Focus::Effect) | (Command::PageUp | Command::PageDown, _) => {
+                return self.effect_scroll.on_command(command);
+            }
+            (Command::Down | Command::Mark | Command::Top, _) => {
                 self.focus = Focus::Servers;
                 self.table.on_command(Command::Top);
             }
@@ -425,6 +432,10 @@ impl Picker {
             .any(|input| size_text(input).is_some())
     }
 
+    fn has_invalid_size(&self) -> bool {
+        self.errors.iter().any(|invalid| invalid.field.is_size())
+    }
+
     /// Returns the focused field, if it is one of the sizes.
     const fn size_input(&mut self) -> Option<&mut TextInput> {
         match self.focus {
@@ -436,7 +447,11 @@ impl Picker {
     }
 
     /// Applies a key or pasted text to the focused field. Returns whether it was consumed.
-    fn edit_field(&mut self, event: &Event) -> bool {
+    fn edit_field(&mut self, ctx: &Context, event: &Event) -> bool {
+        if let Some(input) = self.size_input() {
+            return !is_size_command(ctx, input, event) && input.edit(event);
+        }
+
         if self.focus == Focus::ControlPlanes
             && let Some(count) = typed_digit(event)
             && CONTROL_PLANES.contains(&count)
@@ -459,12 +474,6 @@ impl Picker {
             Focus::Endpoint => self.endpoint.edit(event),
             Focus::Addons => self.addons.on_text(event),
             Focus::Selector => self.selector.edit(event),
-            // The sizes take only numbers, so that other keys still work as commands.
-            Focus::Memory => self
-                .memory
-                .edit_with(event, |key| key.is_ascii_digit() || key == '.'),
-            Focus::Cores => self.cores.edit_with(event, |key| key.is_ascii_digit()),
-            Focus::Gpus => self.gpus.edit_with(event, |key| key.is_ascii_digit()),
             _ => false,
         }
     }
@@ -605,10 +614,16 @@ impl Picker {
             }
         };
 
+        // The selection is still that of the last valid size.
+        if self.has_invalid_size() {
+            self.changes.clear();
+        }
+
         let is_idle = request.is_none();
         let has_changed = self.planning.request(ctx, request);
         if has_changed || is_idle {
             self.result = None;
+            self.effect_scroll = ScrollView::default();
             self.offer = None;
         }
     }
@@ -657,8 +672,30 @@ impl Picker {
         if !status.has_gpus() {
             order.retain(|field| *field != Focus::Gpus);
         }
+        if self.effect_scroll.can_scroll() {
+            order.push(Focus::Effect);
+        }
 
         self.focus = cycle(&order, self.focus, direction);
+    }
+}
+
+/// Returns whether a key acts on the form, although the size field `input` has the focus.
+///
+/// Any other character is entered, even an invalid one. Dropping it would turn `1.5` into 15.
+fn is_size_command(ctx: &Context, input: &TextInput, event: &Event) -> bool {
+    let key = event.as_key_event();
+    match key.and_then(|key| ctx.settings.keys.command(key.into())) {
+        Some(
+            Command::Add
+            | Command::Remove
+            | Command::BestFit
+            | Command::Filter
+            | Command::Sort
+            | Command::Help,
+        ) => true,
+        Some(Command::Down | Command::Mark | Command::Close) => input.value().is_empty(),
+        _ => false,
     }
 }
 

@@ -9,12 +9,16 @@ use pooldeck_model::{
         labels::{LabelSelector, PoolScheduling},
         security::SecurityRequest,
     },
+    units::capacity::with_default_gib,
 };
 use pooldeck_planner::{
     ops::{Create, Request, Resize},
     plan::procedures::endpoint::EndpointRequest,
 };
-use pooldeck_state::status::{FleetStatus, ServerRow};
+use pooldeck_state::{
+    commands,
+    status::{FleetStatus, ServerRow},
+};
 
 use super::{FieldError, Focus, Picker};
 use crate::widgets::input::TextInput;
@@ -239,7 +243,7 @@ fn check<T>(
 
 /// Returns the text of a size field, unless it is empty or only a sign.
 pub(super) fn size_text(input: &TextInput) -> Option<&str> {
-    match input.value() {
+    match input.value().trim() {
         "" | "+" | "-" => None,
         text => Some(text),
     }
@@ -247,17 +251,17 @@ pub(super) fn size_text(input: &TextInput) -> Option<&str> {
 
 /// Parses a field of cores or GPUs.
 fn parse_count(input: &TextInput) -> Result<Option<SizeChange<u32>>, Diagnostic> {
-    size_text(input).map(str::parse).transpose().map_err(|_| {
-        Diagnostic::invalid_input(
-            "invalid number",
-            "type a smaller total, or a change such as +32",
-        )
-    })
+    let Some(text) = size_text(input) else {
+        return Ok(None);
+    };
+    commands::parse_count(text)
+        .map(Some)
+        .map_err(|hint| Diagnostic::invalid_input(format!("invalid number `{text}`"), hint))
 }
 
-/// Parses the memory field, which is in GiB.
+/// Parses the memory field like `--memory`, except that a number without a unit is in GiB.
 fn parse_memory(input: &TextInput) -> Result<Option<SizeChange<Bytes>>, Diagnostic> {
     size_text(input)
-        .map(|text| format!("{}GiB", text.trim_end_matches('.')).parse())
+        .map(|text| with_default_gib(text).parse())
         .transpose()
 }

@@ -61,8 +61,7 @@ impl Picker {
             self.render_servers(ctx, left, buf);
         }
 
-        let inner = render_panel(panel(theme, "Effect"), right, buf);
-        render_lines(self.effect(ctx, inner), inner, buf);
+        self.render_effect(ctx, right, buf);
     }
 
     /// Returns a field's label, marked if the field is invalid, and its input.
@@ -136,8 +135,11 @@ impl Picker {
         let mut title = Line::from("Target");
         title.extend(pool::env_tag(ctx, self.pool.as_ref()));
         let help = match self.focus {
-            Focus::Cores | Focus::Memory if self.pool.is_some() => {
+            Focus::Cores if self.pool.is_some() => {
                 Some("Type a total, or a change such as +32 or -16.".to_owned())
+            }
+            Focus::Memory if self.pool.is_some() => {
+                Some("Type a total such as 1TiB, or a change such as +100.".to_owned())
             }
             Focus::Endpoint => spare_subnet(&ctx.status)
                 .map(|subnet| format!("{subnet} A VIP is an unused address there.")),
@@ -168,11 +170,17 @@ impl Picker {
             "Memory GiB"
         };
 
-        let mut fields = self.text_field(theme, Focus::Cores, "Cores", &self.cores, 5, &cores);
-        fields.extend(self.text_field(theme, Focus::Memory, label, &self.memory, 5, &memory));
+        // A field grows with its text, because scrolling would hide the sign.
+        let field = |focus, label, input: &TextInput, min_width: usize, placeholder: &str| {
+            let width = min_width.max(input.value().chars().count() + 1);
+            self.text_field(theme, focus, label, input, width, placeholder)
+        };
+
+        let mut fields = field(Focus::Cores, "Cores", &self.cores, 5, &cores);
+        fields.extend(field(Focus::Memory, label, &self.memory, 5, &memory));
         if ctx.status.has_gpus() {
             let gpus = selected.gpus.to_string();
-            fields.extend(self.text_field(theme, Focus::Gpus, "GPUs", &self.gpus, 3, &gpus));
+            fields.extend(field(Focus::Gpus, "GPUs", &self.gpus, 3, &gpus));
         }
         fields
     }
