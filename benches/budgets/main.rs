@@ -40,13 +40,15 @@ const KEY_CYCLES: [(&str, &[(&str, &str)]); 3] = [
         &[
             ("2", "by status"),
             (">", "by name"),
+            (">", "by cores"),
+            (">", "by memory"),
             (">", "by CPU"),
             ("/", "Filter ["),
             ("s", "[s"),
             ("0", "[s0"),
             ("1", "[s01"),
             ("\x1b", "quit"),
-            (">", "by memory"),
+            (">", "by memory used"),
             (">", "by disk"),
             (">", "by zone"),
             (">", "by status"),
@@ -156,7 +158,7 @@ fn steady_state(report: &mut Report) {
     ] {
         for (screen, keys, text) in [
             ("overview", "j", "▶ pool01"),
-            ("sorted by CPU", "2>>", "by CPU"),
+            ("sorted by CPU", "2>>>>", "by CPU"),
         ] {
             let mut dashboard = Dashboard::start(dir.path(), flags);
             dashboard.until(OVERVIEW);

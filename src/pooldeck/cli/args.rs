@@ -392,7 +392,7 @@ pub enum PoolCommand {
 #[derive(Debug, Subcommand)]
 pub enum ServerCommand {
     /// List servers with their pool, state and capacity
-    #[command(arg = flags::output(), after_help = example("server list --state spare --zone r1"))]
+    #[command(arg = flags::output(), after_help = example("server list --state spare --sort memory"))]
     List(ServerFilter),
     /// Show a server's hardware, node status and preflight findings
     #[command(arg = flags::output(), after_help = example("server show s01"))]

@@ -1,8 +1,11 @@
 //! The flags that narrow the `list` commands.
 
 use clap::Args;
-use pooldeck_model::{PoolName, name::natural_cmp, pool::labels::LabelSelector};
-use pooldeck_state::status::{FleetStatus, ServerRow};
+use pooldeck_model::PoolName;
+use pooldeck_state::status::{
+    FleetStatus, ServerRow,
+    server_query::{ServerSelector, ServerSort},
+};
 
 use super::{CliResult, pool};
 
@@ -37,13 +40,16 @@ pub struct ServerFilter {
     /// Show only the servers in one of these comma-separated zones
     #[arg(long, value_delimiter = ',')]
     zone: Vec<String>,
-    /// Show only the servers that match this label selector, such as disk=ssd
+    /// Show only the servers that match this selector of labels and sizes, such as 'disk=ssd,cores>16,memory>=128GiB'
     #[arg(short = 'l', long)]
-    selector: Option<LabelSelector>,
+    selector: Option<ServerSelector>,
+    /// Sort by this column, with the largest amount first
+    #[arg(long, value_enum, value_name = "KEY", default_value = "name")]
+    sort: ServerSort,
 }
 
 impl ServerFilter {
-    /// Returns the selected servers in natural order. Fails if the pool does not exist.
+    /// Returns the selected servers in the requested order. Fails if the pool does not exist.
     pub fn select<'s>(&self, status: &'s FleetStatus) -> CliResult<Vec<&'s ServerRow>> {
         if let Some(name) = &self.pool {
             pool::find(&status.snapshot.fleet, name)?;
@@ -54,7 +60,7 @@ impl ServerFilter {
             .iter()
             .filter(|row| self.matches(status, row))
             .collect();
-        rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+        self.sort.sort(&mut rows);
         Ok(rows)
     }
 
@@ -62,16 +68,9 @@ impl ServerFilter {
         (self.pool.is_none() || row.pool == self.pool)
             && self.state.matches(row.state_label())
             && (self.zone.is_empty() || row.zone.iter().any(|zone| self.zone.contains(zone)))
-            && self.matches_labels(status, row)
-    }
-
-    fn matches_labels(&self, status: &FleetStatus, row: &ServerRow) -> bool {
-        let Some(selector) = &self.selector else {
-            return true;
-        };
-        let Some(server) = status.snapshot.fleet.servers.get(&row.name) else {
-            return true;
-        };
-        selector.matches(server, status.snapshot.observed.facts(&row.name))
+            && self
+                .selector
+                .as_ref()
+                .is_none_or(|selector| selector.matches(status, row))
     }
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    PreflightFinding, ServerName, ServerState, ServerStatus, SourceReport, name::natural_cmp, shell,
+    PreflightFinding, ServerName, ServerState, ServerStatus, SourceReport, shell,
 };
 use pooldeck_planner::plan::format;
 use pooldeck_state::{
-    status::{FleetStatus, ServerRow, details, format::exact_age, runbook},
+    status::{
+        FleetStatus, ServerRow, details, format::exact_age, runbook, server_query::ServerSort,
+    },
     store::command::CommandKind,
 };
 
@@ -31,7 +33,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
         ServerCommand::List(filter) => {
             let status = session::status(ctx)?;
             super::inventory::mention_warnings(ctx, &status.snapshot)?;
-            print_list(ctx, filter.select(&status)?.into_iter())
+            print_list(ctx, &filter.select(&status)?)
         }
         ServerCommand::Show { name } => show(ctx, name),
         ServerCommand::Logs(args) => super::server_logs::logs(ctx, args),
@@ -47,23 +49,24 @@ fn find<'s>(status: &'s FleetStatus, name: &ServerName) -> CliResult<&'s ServerR
         .ok_or_else(|| CliError::not_found("server", name))
 }
 
-fn print_list<'r>(
-    ctx: &mut CliContext<'_>,
-    rows: impl Iterator<Item = &'r ServerRow>,
-) -> CliResult {
+fn print_list(ctx: &mut CliContext<'_>, rows: &[&ServerRow]) -> CliResult {
     if ctx.flags.json {
-        let servers = rows.map(Into::into).collect();
+        let servers = rows.iter().copied().map(Into::into).collect();
         return ctx.print_json(&ServerListJson { servers });
     }
-    ctx.print_all(server_table(rows, ctx.now()))
+    ctx.print_all(ordered_table(rows, ctx.now()))
 }
 
-/// Renders servers in natural order. The columns for GPUs and updates appear only if they have
-/// values.
+/// Renders servers in natural order.
 pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
     let mut rows: Vec<_> = rows.collect();
-    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+    ServerSort::Name.sort(&mut rows);
+    ordered_table(&rows, now)
+}
 
+/// Renders servers in the given order. The columns for GPUs and updates appear only if they have
+/// values.
+fn ordered_table(rows: &[&ServerRow], now: Timestamp) -> Vec<String> {
     let has_gpus = rows.iter().any(|row| row.gpus().is_some());
     let has_updates = rows.iter().any(|row| row.updates_label().is_some());
     let heading = [

@@ -46,7 +46,7 @@ commands! {
     Runs "3" "Show runs",
     Alerts "4" "Show alerts",
     History "5" "Show the timeline of runs and outages",
-    Filter "/" "Filter by text, or by label: zone=r1",
+    Filter "/" "Filter by text, zone=r1 or cores>16",
     Find ":" "Find any pool, server, run or action",
     Sort ">" "Sort by the next column",
     Range "t" "Chart 1 hour, 24 hours or 30 days",

@@ -26,6 +26,21 @@ fn lists_apply_every_filter() {
         ("server list --zone nowhere", "servers", ""),
         ("server list -l missing=label", "servers", ""),
         ("server list -l !missing --state spare", "servers", "s04"),
+        (
+            "server list --sort memory",
+            "servers",
+            "s04 s02 s03 s05 s01",
+        ),
+        (
+            "server list -l cores>4 --sort cores",
+            "servers",
+            "s04 s02 s03",
+        ),
+        (
+            "server list -l memory>=32GiB,pool=web",
+            "servers",
+            "s02 s03",
+        ),
         ("pool list --state ready", "pools", "web"),
         ("pool list --state degraded", "pools", ""),
         ("run list --pool web --state succeeded", "runs", "1"),

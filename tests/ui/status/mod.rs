@@ -3,4 +3,5 @@
 mod acknowledgements;
 mod alert_hints;
 mod deadlines;
+mod server_query;
 mod servers;

@@ -24,7 +24,22 @@ fn marked_servers_stay_listed_until_they_are_removed() {
 
 #[test]
 fn sorting_by_cpu_puts_the_busiest_first() {
-    assert_eq!(Driver::at("2 >>").shows("by CPU").copy(), "s04");
+    assert_eq!(Driver::at("2 >>>>>").shows("CPU↓").copy(), "s04");
+}
+
+#[test]
+fn sorting_visits_and_marks_each_visible_column() {
+    let mut ui = Driver::at("2");
+    for heading in "STATUS↓ NAME↑ CORES↓ GiB↓ CPU↓ MEMORY↓ ZONE↑ STATUS↓".split(' ')
+    {
+        ui.shows(heading).press(">");
+    }
+}
+
+#[test]
+fn servers_are_filtered_by_size() {
+    Driver::at("2 /cores>12 Enter").shows("s17").lacks("s04");
+    Driver::at("2 /memory>1tb Enter").shows("unknown unit in `1tb`");
 }
 
 #[test]

@@ -320,6 +320,19 @@ fn filter_limits_what_a_size_and_plus_select() {
 }
 
 #[test]
+fn largest_spare_is_found_by_sorting_or_filtering() {
+    let status = fixture::changed(|snapshot| {
+        let probed = snapshot.observed.servers.get_mut("s28").unwrap();
+        probed.facts.as_mut().unwrap().capacity.memory = Bytes::gib(251);
+    });
+    for keys in [">> Down Space", "+16 /memory>=256GiB Enter"] {
+        let mut ui = Driver::on(status.clone(), "jj R");
+        let plan = ui.press(keys).press("Enter Y").submitted_plan();
+        assert_eq!(names(&plan.summary.incoming), ["s28"], "{keys}");
+    }
+}
+
+#[test]
 fn best_fit_never_turns_growth_into_no_change() {
     let plan = Driver::at("jj R +4 Down = Enter Y").submitted_plan();
     assert_eq!(plan.summary.incoming.len(), 1);

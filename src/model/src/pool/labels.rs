@@ -195,7 +195,7 @@ impl FromStr for LabelSelector {
 }
 
 /// Splits a selector at its commas, except those within a set such as `(a,b)`.
-fn split_requirements(text: &str) -> impl Iterator<Item = &str> {
+pub fn split_requirements(text: &str) -> impl Iterator<Item = &str> {
     let mut in_set = false;
     text.split(move |c| {
         match c {

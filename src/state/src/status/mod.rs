@@ -32,6 +32,7 @@ pub mod resilience;
 pub mod review;
 pub mod runbook;
 mod runs;
+pub mod server_query;
 mod servers;
 pub mod shown_errors;
 pub mod target;

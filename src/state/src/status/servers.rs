@@ -347,6 +347,25 @@ impl ServerRow {
         }
     }
 
+    /// Returns the zone, or an empty string.
+    pub fn zone_label(&self) -> &str {
+        self.zone.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the name of the pool, or an empty string.
+    pub fn pool_label(&self) -> &str {
+        self.pool.as_ref().map_or("", PoolName::as_str)
+    }
+
+    /// Returns `worker`, `control`, or an empty string outside a pool.
+    pub const fn role_label(&self) -> &'static str {
+        match self.role {
+            Some(Role::Worker) => "worker",
+            Some(Role::ControlPlane) => "control",
+            None => "",
+        }
+    }
+
     /// Returns whether the server is enabled and in no pool, whether or not it is usable.
     pub fn is_free(&self) -> bool {
         self.pool.is_none() && self.state != ServerState::Disabled

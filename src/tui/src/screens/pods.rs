@@ -9,6 +9,7 @@ use pooldeck_model::{
         scheduling::Labels,
     },
     name::natural_cmp,
+    pool::labels::LabelSelector,
 };
 use pooldeck_state::status::{
     Health, format,
@@ -125,7 +126,10 @@ impl PodsPage {
         is_in_scope
             && self
                 .filter
-                .matches_labelled(&[&pod.name, &pod.node], || filter_labels(pod, label))
+                .matches_selectors(&[&pod.name, &pod.node], |selector: LabelSelector| {
+                    let labels = filter_labels(pod, label);
+                    selector.matches_with(|key| labels.get(key).map(String::as_str))
+                })
     }
 }
 

@@ -8,7 +8,7 @@ use pooldeck_model::{
 };
 use pooldeck_state::status::{
     AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, addons::AddonState,
-    automation, certificate_expiries, details, format, target,
+    automation, certificate_expiries, details, format, server_query::ServerSort, target,
 };
 use ratatui::{
     buffer::Buffer,
@@ -88,7 +88,7 @@ impl Screen for PoolPage {
             .collect();
 
         // Nodes that need attention come first. Within each half, control planes precede workers.
-        servers::sort_by_name(&mut members);
+        ServerSort::Name.sort(&mut members);
         members.sort_by_key(|row| (row.health < Health::Degraded, row.role));
         self.nodes
             .set_rows(members.into_iter().map(|row| row.name.clone()));
@@ -239,7 +239,7 @@ impl PoolPage {
 
                 Some(vec![
                     name.to_string().into(),
-                    theme.muted(servers::role(row)).into(),
+                    theme.muted(row.role_label()).into(),
                     servers::badge(ctx, row).into(),
                     or_dash(row.zone.as_ref()).into(),
                     servers::usage(ctx, row, Resource::Cpu, widths[4]),

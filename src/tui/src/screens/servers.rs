@@ -1,15 +1,15 @@
 //! The servers tab: every inventory host, with sorting, filtering and multiple selection.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use pooldeck_model::{
-    Capacity, PoolName, Role, ServerName, ServerState,
-    cluster::scheduling::Labels,
-    name::natural_cmp,
-    usage::{Ratio, Resource, UsageScope},
+    Capacity, ServerName, ServerState,
+    usage::{Resource, UsageScope},
 };
 use pooldeck_state::status::{
-    FleetStatus, Health, Readiness, ServerCondition, ServerRow, format, onboarding::onboarding_row,
+    FleetStatus, Health, Readiness, ServerCondition, ServerRow, format,
+    onboarding::onboarding_row,
+    server_query::{ServerSelector, ServerSort},
 };
 use ratatui::{
     buffer::Buffer,
@@ -36,56 +36,43 @@ use crate::{
     },
 };
 
-#[derive(Clone, Copy, Default, strum::Display, strum::FromRepr)]
-#[strum(serialize_all = "lowercase")]
-enum SortKey {
-    /// Failures first, then by pool.
-    #[default]
-    Status,
-    Name,
-    #[strum(to_string = "CPU")]
-    Cpu,
-    Memory,
-    Disk,
-    Zone,
-}
+/// The keys that a table of servers can be sorted by, each with the index of its column.
+pub struct SortColumns(pub &'static [(ServerSort, usize)]);
 
-impl SortKey {
-    /// Sorts `rows` by this key, and equal ones by name.
-    fn sort(self, rows: &mut [&ServerRow]) {
-        sort_by_name(rows);
+impl SortColumns {
+    /// Returns the key after `current` that has a visible column in `table`, wrapping around.
+    pub fn next(&self, current: ServerSort, table: &KeyedTable<ServerName>) -> ServerSort {
+        let mut following = self.0.iter().skip_while(|(key, _)| *key != current).skip(1);
+        following
+            .find(|(_, column)| !table.hides_column(*column))
+            .map_or_else(ServerSort::default, |(key, _)| *key)
+    }
 
-        let load =
-            |resource| move |row: &&ServerRow| Reverse(row.usage.get(resource).map(Ratio::percent));
-        match self {
-            Self::Status => rows.sort_by_cached_key(|&row| {
-                let group = (
-                    row.health == Health::Disabled,
-                    row.pool.is_none(),
-                    !row.is_spare(),
-                );
-                (
-                    // Only degraded and down servers rank above the others.
-                    Reverse(row.health.max(Health::Unknown)),
-                    group,
-                    row.pool.as_ref(),
-                    row.role,
-                )
-            }),
-            Self::Name => (),
-            Self::Cpu => rows.sort_by_cached_key(load(Resource::Cpu)),
-            Self::Memory => rows.sort_by_cached_key(load(Resource::Memory)),
-            Self::Disk => rows.sort_by_cached_key(load(Resource::Disk)),
-            Self::Zone => rows.sort_by(|a, b| natural_cmp(zone(a), zone(b))),
+    /// Marks the heading of the column of `current`.
+    pub fn mark(&self, current: ServerSort, columns: &mut [Column]) {
+        if let Some((_, column)) = self.0.iter().find(|(key, _)| *key == current) {
+            columns[*column].mark_sorted(current.is_ascending());
         }
     }
 }
+
+const SORT_COLUMNS: SortColumns = SortColumns(&[
+    (ServerSort::Status, 1),
+    (ServerSort::Name, 0),
+    (ServerSort::Cores, 5),
+    (ServerSort::Memory, 6),
+    (ServerSort::Gpus, 7),
+    (ServerSort::CpuUsed, 8),
+    (ServerSort::MemoryUsed, 9),
+    (ServerSort::DiskUsed, 10),
+    (ServerSort::Zone, 4),
+]);
 
 #[derive(Default)]
 pub struct ServerList {
     table: KeyedTable<ServerName>,
     filter: Filter,
-    sort: SortKey,
+    sort: ServerSort,
     /// Marked servers stay listed under any filter, so that an action never includes hidden ones.
     marks: BTreeSet<ServerName>,
 }
@@ -161,7 +148,7 @@ impl Screen for ServerList {
             (Command::MarkAll, _) => self.marks = self.table.keys().iter().cloned().collect(),
             (Command::Back, _) if !self.marks.is_empty() => self.marks.clear(),
             (Command::Sort, _) => {
-                self.sort = SortKey::from_repr(self.sort as usize + 1).unwrap_or_default();
+                self.sort = SORT_COLUMNS.next(self.sort, &self.table);
                 self.refresh(ctx);
                 self.table.on_command(Command::Top);
             }
@@ -204,6 +191,9 @@ impl ServerList {
     /// Returns the total size of the marked servers, or else a note on the one under the cursor.
     fn footer(&self, ctx: &Context, selected: Option<&ServerRow>, width: u16) -> Span<'static> {
         let theme = ctx.theme();
+        if let Some(error) = filter_error(ctx, &self.filter, width) {
+            return error;
+        }
         if self.marks.is_empty() {
             let note = selected.map(|row| note(ctx, row)).unwrap_or_default();
             return theme.muted(format::cut(&note, usize::from(width) - 4));
@@ -226,7 +216,7 @@ impl ServerList {
         let block = panel(theme, format!("{count} by {}", self.sort)).title_bottom(caption(footer));
 
         let pools = status.pools.iter().map(|row| row.name.as_str().len());
-        let columns = [
+        let mut columns = [
             Column::text(
                 "NAME",
                 status.name_width + if self.marks.is_empty() { 0 } else { 2 },
@@ -244,6 +234,7 @@ impl ServerList {
             Column::number("PODS", 4).from(100),
             Column::text("NOTE", 12).grow(120).from(WIDE + 10),
         ];
+        SORT_COLUMNS.mark(self.sort, &mut columns);
 
         self.table
             .render(theme, block, &columns, area, buf, |name, widths| {
@@ -260,12 +251,8 @@ impl ServerList {
                 Some(vec![
                     name.into(),
                     badge(ctx, row).into(),
-                    row.pool
-                        .as_ref()
-                        .map(PoolName::to_string)
-                        .unwrap_or_default()
-                        .into(),
-                    theme.muted(role(row)).into(),
+                    row.pool_label().to_owned().into(),
+                    theme.muted(row.role_label()).into(),
                     or_dash(row.zone.as_ref()).into(),
                     cores,
                     memory,
@@ -298,51 +285,29 @@ pub fn badge(ctx: &Context, row: &ServerRow) -> Span<'static> {
         .badge(row.health, &format::sentence(state_label(row)))
 }
 
-pub fn role(row: &ServerRow) -> &'static str {
-    match row.role {
-        Some(Role::Worker) => "worker",
-        Some(Role::ControlPlane) => "control",
-        None => "",
-    }
-}
-
-fn zone(row: &ServerRow) -> &str {
-    row.zone.as_deref().unwrap_or_default()
-}
-
-pub fn sort_by_name(rows: &mut [&ServerRow]) {
-    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
-}
-
-/// Returns whether a server matches the filter. A label selector can also use `zone`, `pool` and `role`.
+/// Returns whether a server matches the filter, whose selectors are [`ServerSelector`]s.
 pub fn matches(ctx: &Context, filter: &Filter, row: &ServerRow) -> bool {
-    let pool = row.pool.as_ref().map_or("", PoolName::as_str);
     let fields = [
         row.name.as_str(),
         state_label(row),
-        pool,
-        role(row),
-        zone(row),
+        row.pool_label(),
+        row.role_label(),
+        row.zone_label(),
         &row.os,
     ];
-    filter.matches_labelled(&fields, || filter_labels(ctx, row))
+    filter.matches_selectors(&fields, |selector: ServerSelector| {
+        selector.matches(&ctx.status, row)
+    })
 }
 
-/// Returns a server's labels, and its zone, pool and role unless it has a label with that key.
-fn filter_labels(ctx: &Context, row: &ServerRow) -> Labels {
-    let pool = row.pool.as_ref().map_or("", PoolName::as_str);
-    let mut labels = Labels::new();
-    for (key, value) in [("zone", zone(row)), ("pool", pool), ("role", role(row))] {
-        if !value.is_empty() {
-            labels.insert(key.to_owned(), value.to_owned());
-        }
+/// Returns a footer that says why the filter is invalid, once it is no longer being typed.
+pub fn filter_error(ctx: &Context, filter: &Filter, panel_width: u16) -> Option<Span<'static>> {
+    if filter.editing {
+        return None;
     }
-
-    let snapshot = &ctx.status.snapshot;
-    if let Some(server) = snapshot.fleet.servers.get(&row.name) {
-        labels.extend(server.all_labels(snapshot.observed.facts(&row.name)));
-    }
-    labels
+    let error = filter.selector_error::<ServerSelector>()?;
+    let text = format::cut(&error.message, usize::from(panel_width) - 4);
+    Some(Span::styled(text, ctx.theme().down))
 }
 
 /// Returns a sentence that lists the subnets of the named servers, or `None` if none is known.

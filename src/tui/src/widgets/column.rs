@@ -22,6 +22,8 @@ pub struct Column<'a> {
     from_width: u16,
     pub(super) alignment: HorizontalAlignment,
     pub(super) wraps: bool,
+    /// The arrow after the title, if the rows are sorted by this column.
+    pub(super) sort_arrow: Option<&'static str>,
 }
 
 impl<'a> Column<'a> {
@@ -34,6 +36,7 @@ impl<'a> Column<'a> {
             from_width: 0,
             alignment: HorizontalAlignment::Left,
             wraps: false,
+            sort_arrow: None,
         }
     }
 
@@ -72,6 +75,14 @@ impl<'a> Column<'a> {
     /// Hides the column in panels narrower than `from_width`, or if the others need the space.
     pub const fn from(self, from_width: u16) -> Self {
         Self { from_width, ..self }
+    }
+
+    /// Marks the column as the one that the rows are sorted by, and widens it for the arrow.
+    pub fn mark_sorted(&mut self, is_ascending: bool) {
+        self.sort_arrow = Some(if is_ascending { "↑" } else { "↓" });
+        if self.width > 0 {
+            self.width = self.width.max(cells(self.title.len()) + 1);
+        }
     }
 
     /// Hides the column unless `is_shown`.

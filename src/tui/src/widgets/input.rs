@@ -1,9 +1,9 @@
 //! Single-line text fields, built on `tui-input`.
 
+use std::str::FromStr;
+
 use crossterm::event::{Event, KeyCode};
-use pooldeck_model::{
-    cluster::scheduling::Labels, fleet::note::is_unprintable, pool::labels::LabelSelector,
-};
+use pooldeck_model::fleet::note::is_unprintable;
 use ratatui::{
     style::Style,
     text::{Line, Span},
@@ -117,21 +117,35 @@ impl Filter {
         words.all(|word| contains(fields, word))
     }
 
-    /// Like [`Self::matches`], but a word with an operator, such as `zone=r1` or `!gpu`, is a label
-    /// selector. So is a whole query with a set, such as `zone in (r1,r2)`.
-    pub fn matches_labelled(&self, fields: &[&str], labels: impl Fn() -> Labels) -> bool {
-        let query = self.input.value();
-        let mut terms = query.split(|character| character == ' ' && !query.contains('('));
-        terms.all(|term| {
-            let is_selector = term.contains(['=', '!', '<', '>', '(']);
-            if is_selector && let Ok(selector) = term.parse::<LabelSelector>() {
-                let labels = labels();
-                selector.matches_with(|key| labels.get(key).map(String::as_str))
-            } else {
-                term.is_empty() || contains(fields, term)
-            }
+    /// Like [`Self::matches`], but a word with an operator, such as `zone=r1` or `!gpu`, is a
+    /// selector, which `selects` tests. So is a whole query with a set, such as `zone in (r1,r2)`.
+    pub fn matches_selectors<S: FromStr>(
+        &self,
+        fields: &[&str],
+        selects: impl Fn(S) -> bool,
+    ) -> bool {
+        self.terms().all(|term| match parse_selector(term) {
+            Some(Ok(selector)) => selects(selector),
+            _ => term.is_empty() || contains(fields, term),
         })
     }
+
+    /// Returns the error of the first term that has an operator, but is not a valid selector.
+    pub fn selector_error<S: FromStr>(&self) -> Option<S::Err> {
+        self.terms()
+            .find_map(|term| parse_selector::<S>(term)?.err())
+    }
+
+    fn terms(&self) -> impl Iterator<Item = &str> {
+        let query = self.input.value();
+        query.split(|character| character == ' ' && !query.contains('('))
+    }
+}
+
+/// Parses `term`, or returns `None` if it has no operator.
+fn parse_selector<S: FromStr>(term: &str) -> Option<Result<S, S::Err>> {
+    term.contains(['=', '!', '<', '>', '('])
+        .then(|| term.parse())
 }
 
 /// Returns whether any of `fields` contains `word`, which must not be empty.

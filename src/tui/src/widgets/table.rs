@@ -96,6 +96,8 @@ pub struct KeyedTable<K> {
     offset: usize,
     /// The height of each row in the last frame.
     row_heights: Vec<u16>,
+    /// The width of each column in the last frame.
+    column_widths: Vec<u16>,
     /// Where the rows were last drawn.
     rows_area: Rect,
     /// Whether the cursor is drawn.
@@ -112,6 +114,7 @@ impl<K> Default for KeyedTable<K> {
             lost: false,
             offset: 0,
             row_heights: Vec::new(),
+            column_widths: Vec::new(),
             rows_area: Rect::ZERO,
             focused: true,
             gutter: 0,
@@ -151,6 +154,11 @@ impl<K: PartialEq> KeyedTable<K> {
     /// Returns the positions of the rows that were last drawn.
     pub fn visible_rows(&self) -> std::ops::Range<usize> {
         self.offset..self.keys.len().min(self.offset + self.page())
+    }
+
+    /// Returns whether the last frame left out the column at `index`.
+    pub fn hides_column(&self, index: usize) -> bool {
+        self.column_widths.get(index) == Some(&0)
     }
 
     /// Returns how many rows were last drawn, and at least 1.
@@ -237,6 +245,7 @@ impl<K: PartialEq> KeyedTable<K> {
 
         let space = self.rows_area.width.saturating_sub(MARKER_WIDTH);
         let ColumnLayout { widths, spacing } = ColumnLayout::new(columns, area.width, space);
+        self.column_widths.clone_from(&widths);
         let cells_of = |key: &K| {
             fit_cells(
                 theme,
@@ -274,7 +283,12 @@ impl<K: PartialEq> KeyedTable<K> {
             .highlight_spacing(HighlightSpacing::Always)
             .cell_highlight_style(theme.cursor);
         if has_header {
-            let titles = columns.iter().map(|column| column.title.to_owned().into());
+            let titles = columns.iter().map(|column| match column.sort_arrow {
+                Some(arrow) => {
+                    Span::styled(format!("{}{arrow}", column.title), theme.accent.not_dim()).into()
+                }
+                None => column.title.to_owned().into(),
+            });
             let header = fit_cells(theme, titles.collect(), columns, &widths);
             table = table.header(Row::new(header).style(theme.dim));
         }

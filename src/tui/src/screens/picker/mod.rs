@@ -25,13 +25,13 @@ use pooldeck_planner::{
     ops::{Move, Plan},
     plan::{MemberChange, procedures::control_planes::CONTROL_PLANES},
 };
-use pooldeck_state::status::FleetStatus;
+use pooldeck_state::status::{FleetStatus, server_query::ServerSort};
 use ratatui::{
     buffer::Buffer,
     layout::{Position, Rect},
 };
 
-use self::request::size_text;
+use self::{request::size_text, view::SORT_COLUMNS};
 use super::{KeyHint, Screen, ScreenKind, addon_picker::AddonPicker, review::Review, servers};
 use crate::{
     Msg, Subscription,
@@ -158,6 +158,7 @@ pub struct Picker {
     /// The filter as a selector for the planner, or why it has none. `None` if it hides no server.
     filter_selector: Option<Result<LabelSelector, Diagnostic>>,
     table: KeyedTable<ServerName>,
+    sort: ServerSort,
     filter: Filter,
     effect_scroll: ScrollView,
     planning: Planning,
@@ -185,11 +186,12 @@ impl Screen for Picker {
         let add = (Command::Add, "");
         let remove = (Command::Remove, "one server");
         let filter = (Command::Filter, "filter");
+        let sort = (Command::Sort, "sort");
 
         match self.focus {
             Focus::Name => vec![(Command::Open, ""), next_field, pick_servers],
             Focus::Cores | Focus::Memory | Focus::Gpus => {
-                vec![review, pick_servers, add, remove, filter, next_field]
+                vec![review, pick_servers, add, remove, filter, sort, next_field]
             }
             Focus::ControlPlanes | Focus::Cni | Focus::RunsWorkloads => {
                 vec![review, (Command::Mark, "change"), next_field, pick_servers]
@@ -205,8 +207,9 @@ impl Screen for Picker {
                 hints.extend([
                     add,
                     remove,
-                    (Command::BestFit, "best fit"),
                     filter,
+                    sort,
+                    (Command::BestFit, "best fit"),
                     next_field,
                 ]);
                 hints
@@ -340,6 +343,11 @@ impl Screen for Picker {
                 self.remove_one_worker(ctx);
             }
             (Command::BestFit, _) => self.best_fit(&ctx.status),
+            (Command::Sort, _) => {
+                self.sort = SORT_COLUMNS.next(self.sort, &self.table);
+                self.list_servers(ctx);
+                self.table.on_command(Command::Top);
+            }
             (Command::Mark, Focus::Servers) => self.pick(ctx, Role::Worker),
             (Command::ControlPlane, Focus::Servers) if self.pool.is_none() => {
                 self.pick(ctx, Role::ControlPlane);

@@ -32,14 +32,11 @@ impl Picker {
         self.filter_selector = (!hidden.is_empty())
             .then(|| selector_for(&ctx.status, self.filter.input.value(), &rows, &hidden));
 
-        // Pinned servers come first, then workers, spares and unavailable servers, each by name.
-        servers::sort_by_name(&mut rows);
+        // In any order, pinned servers come first and those that cannot be picked last.
+        self.sort.sort(&mut rows);
         rows.sort_by_cached_key(|row| {
-            (
-                !self.pinned.contains(&row.name),
-                row.pool.is_none(),
-                !row.is_spare(),
-            )
+            let is_unavailable = row.pool.is_none() && !row.is_spare();
+            (!self.pinned.contains(&row.name), is_unavailable)
         });
         self.table
             .set_rows(rows.into_iter().map(|row| row.name.clone()));

@@ -1,7 +1,7 @@
 //! Draws the picker: the fields at the top, and the servers or add-ons beside the effect.
 
 use pooldeck_model::{Capacity, ServerName, usage::Resource};
-use pooldeck_state::status::{Health, ServerRow, format};
+use pooldeck_state::status::{Health, ServerRow, format, server_query::ServerSort};
 use ratatui::{
     buffer::Buffer,
     layout::{Constraint, Layout, Rect},
@@ -13,7 +13,11 @@ use super::{CapacityChange, Focus, GIB, Picker, spare_subnet};
 use crate::{
     Theme,
     context::Context,
-    screens::{TALL, or_dash, pool, servers, usage::ChartDetail},
+    screens::{
+        TALL, or_dash, pool,
+        servers::{self, SortColumns},
+        usage::ChartDetail,
+    },
     widgets::{
         caption, cells, choice::Choice, input::TextInput, panel, render_lines, render_panel,
         table::Column, take_bottom, take_top,
@@ -22,6 +26,17 @@ use crate::{
 
 /// Below this width, the fields have abbreviated labels.
 const NARROW: u16 = 80;
+
+pub(super) const SORT_COLUMNS: SortColumns = SortColumns(&[
+    (ServerSort::Status, 5),
+    (ServerSort::Cores, 1),
+    (ServerSort::Memory, 2),
+    (ServerSort::Gpus, 3),
+    (ServerSort::Zone, 4),
+    (ServerSort::CpuUsed, 6),
+    (ServerSort::MemoryUsed, 7),
+    (ServerSort::Name, 0),
+]);
 
 /// What the selection means for a listed server.
 #[derive(Clone, Copy)]
@@ -242,6 +257,10 @@ impl Picker {
     /// Returns a warning if the filter hides selected servers, or else a note on the one under the
     /// cursor.
     fn servers_footer(&self, ctx: &Context, panel_width: u16) -> Span<'static> {
+        if let Some(error) = servers::filter_error(ctx, &self.filter, panel_width) {
+            return error;
+        }
+
         let theme = ctx.theme();
         let hidden = self
             .changes
@@ -270,16 +289,17 @@ impl Picker {
         let theme = ctx.theme();
         let status = &ctx.status;
         let zone_width = status.zone_width;
-        let columns = [
+        let mut columns = [
             Column::text("    NAME", status.name_width + 4),
             Column::number("CPU", 3),
             Column::number("GiB", 4).from(1),
             Column::number("GPU", 3).only_if(status.has_gpus()),
             Column::text("ZONE", cells(zone_width).clamp(4, 8)).only_if(zone_width > 0),
-            Column::text("", 9).grow(15),
+            Column::text("STATUS", 9).grow(15),
             Column::text(" CPU USED", 12).grow(20).from(64),
             Column::text(" MEMORY", 12).grow(20).from(80),
         ];
+        SORT_COLUMNS.mark(self.sort, &mut columns);
 
         self.table.focused = self.focus == Focus::Servers;
         let block =
