@@ -49,7 +49,6 @@ const KEY_CYCLES: [(&str, &[(&str, &str)]); 3] = [
             ("1", "[s01"),
             ("\x1b", "quit"),
             (">", "by memory used"),
-            (">", "by disk"),
             (">", "by zone"),
             (">", "by status"),
             ("1", OVERVIEW),

@@ -1,13 +1,13 @@
 //! The flags that narrow the `list` commands.
 
 use clap::Args;
-use pooldeck_model::PoolName;
+use pooldeck_model::{PoolName, inventory::nearest};
 use pooldeck_state::status::{
-    FleetStatus, ServerRow,
+    FleetStatus, ServerCondition, ServerRow,
     server_query::{ServerSelector, ServerSort},
 };
 
-use super::{CliResult, pool};
+use super::{CliError, CliResult, pool};
 
 /// Selects rows by their STATE column.
 #[derive(Debug, Args)]
@@ -18,15 +18,36 @@ pub struct StateFilter {
 }
 
 impl StateFilter {
+    /// Fails if a requested state is not `known`. An empty list would hide the typo.
+    pub fn require_known(&self, known: impl Iterator<Item = &'static str>) -> CliResult<()> {
+        let known: Vec<_> = known.map(normalize).collect();
+        let Some(unknown) = self
+            .state
+            .iter()
+            .find(|state| !known.contains(&normalize(state)))
+        else {
+            return Ok(());
+        };
+
+        let hint = match nearest(&normalize(unknown), known.iter().map(String::as_str)) {
+            Some(state) => format!("did you mean `{state}`?"),
+            None => "omit `--state` to see the values in the STATE column".to_owned(),
+        };
+        Err(CliError::usage(format!("unknown state `{unknown}`"), hint))
+    }
+
     /// Returns whether a row with this state is selected. Case is ignored, and `-` matches a space.
     pub fn matches(&self, state: &str) -> bool {
-        let normalize = |text: &str| text.to_lowercase().replace('-', " ");
         self.state.is_empty()
             || self
                 .state
                 .iter()
                 .any(|wanted| normalize(wanted) == normalize(state))
     }
+}
+
+fn normalize(state: &str) -> String {
+    state.to_lowercase().replace(' ', "-")
 }
 
 /// Selects the servers that match every given flag.
@@ -49,8 +70,10 @@ pub struct ServerFilter {
 }
 
 impl ServerFilter {
-    /// Returns the selected servers in the requested order. Fails if the pool does not exist.
+    /// Returns the selected servers in the requested order. Fails if the pool or a state does not exist.
     pub fn select<'s>(&self, status: &'s FleetStatus) -> CliResult<Vec<&'s ServerRow>> {
+        self.state
+            .require_known(ServerCondition::labels().chain(["spare"]))?;
         if let Some(name) = &self.pool {
             pool::find(&status.snapshot.fleet, name)?;
         }

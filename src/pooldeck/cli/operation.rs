@@ -17,7 +17,7 @@ use pooldeck_state::{
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm,
     early_preview::EarlyPreview,
-    follow, preview,
+    follow, pool, preview,
     session::{self, Accepted},
     style::OutputStyle,
 };
@@ -30,8 +30,21 @@ pub fn run(
     mut reader: SnapshotReader,
     request: &Request,
 ) -> CliResult {
-    let plan = current_plan(ctx, opened, &mut reader, request)??;
+    let planned = current_plan(ctx, opened, &mut reader, request)?;
     let snapshot = reader.snapshot();
+
+    // The planner's error for an unknown pool does not suggest a similar name.
+    let may_create = matches!(
+        request,
+        Request::Create(_) | Request::Adopt(_) | Request::Restore(_)
+    );
+    if let (Err(error), Some(name)) = (&planned, request.pool())
+        && error.kind == ErrorKind::NotFound
+        && !may_create
+    {
+        pool::find(&snapshot.fleet, name)?;
+    }
+    let plan = planned?;
     check_plan_id(ctx, &plan)?;
 
     let timings = StepTimings::from_runs(&snapshot.runs, None);

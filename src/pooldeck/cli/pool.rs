@@ -3,13 +3,13 @@
 use jiff::Timestamp;
 use pooldeck_client::{OpenStore, declarative::Difference};
 use pooldeck_model::{
-    AutomationMode, Fleet, Pool, PoolName, PoolUpdate, Role, name::natural_cmp, shell,
-    text::plural::count, usage::Ratio,
+    AutomationMode, Diagnostic, Fleet, Pool, PoolName, PoolUpdate, Role, inventory::nearest,
+    name::natural_cmp, shell, text::plural::count, usage::Ratio,
 };
 use pooldeck_planner::ops::Request;
 use pooldeck_state::{
     status::{
-        FleetStatus, PoolRow, ResourceTotals, Total, automation, details,
+        FleetStatus, PoolRow, PoolState, ResourceTotals, Total, automation, details,
         format::{amount, exact_age, sentence},
         upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
         what_if::worst_worker_failure,
@@ -55,11 +55,19 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
     }
 }
 
+/// Looks up a pool, or suggests one with a similar name.
+///
+/// Only the client suggests names. The captain's `fleet` has pools that a token may not see.
 pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> CliResult<&'f Pool> {
-    fleet
-        .pools
-        .get(name)
-        .ok_or_else(|| CliError::not_found("pool", name))
+    if let Some(pool) = fleet.pools.get(name) {
+        return Ok(pool);
+    }
+
+    let mut error = Diagnostic::not_found("pool", name);
+    if let Some(similar) = nearest(name.as_str(), fleet.pools.keys().map(PoolName::as_str)) {
+        error = error.with_hint(format!("did you mean `{similar}`?"));
+    }
+    Err(error.into())
 }
 
 /// Starts a captain if the pool's settings need one, and points out what would keep automation from
@@ -140,6 +148,7 @@ fn sorted(status: &FleetStatus) -> Vec<&PoolRow> {
 }
 
 fn list(ctx: &mut CliContext<'_>, states: &StateFilter) -> CliResult {
+    states.require_known(PoolState::labels().chain(["spare"]))?;
     let status = session::status(ctx)?;
     let mut rows = sorted(&status);
     rows.retain(|row| states.matches(row.state.label()));

@@ -46,6 +46,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
 }
 
 fn list(ctx: &mut CliContext<'_>, pool: Option<&PoolName>, states: &StateFilter) -> CliResult {
+    states.require_known(events::STATES.into_iter().chain(["stopped"]))?;
     let opened = session::open(ctx)?;
     let snapshot = opened.snapshot()?;
     if snapshot.runs.values().any(Run::is_open) {

@@ -6,6 +6,7 @@ use clap::{
     Arg, Command,
     error::{ContextKind, ContextValue, ErrorKind},
 };
+use pooldeck_model::inventory::nearest;
 use pooldeck_planner::plan::command::PROGRAM;
 
 /// Maps commands that do not exist, such as `server drain`, to the ones to suggest.
@@ -224,10 +225,10 @@ fn suggest_command(root: &Command, args: &[OsString], mut error: clap::Error) ->
     error
 }
 
-/// Returns whether `word` is the start of `name` or one edit away from it. clap's own test is looser, and takes
+/// Returns whether `word` is the start of `name` or a misspelling of it. clap's own test is looser, and takes
 /// `reset` for `resume`.
 fn is_typo(word: &str, name: &str) -> bool {
-    name.starts_with(word) || strsim::osa_distance(word, name) <= 1
+    name.starts_with(word) || nearest(word, [name]).is_some()
 }
 
 /// Returns the commands to use instead of the subcommand `word` of `parent`, or of the program.

@@ -440,6 +440,12 @@ impl App {
 
             // A stray key must not discard a form, so the arms below are for pages only.
             // Changing the range is exempt, because it does not leave the screen.
+            _ if screen.kind() == ScreenKind::Form
+                && TABS.iter().any(|(tab, _)| *tab == command) =>
+            {
+                let back = ctx.key(Command::Back);
+                ctx.warn(&format!("Press {back} to leave this screen first."));
+            }
             _ if screen.kind() != ScreenKind::Page && command != Command::Range => (),
             Command::Next if is_tab => self.show_tab(self.tab + 1),
             Command::Previous if is_tab => self.show_tab(self.tab + TABS.len() - 1),

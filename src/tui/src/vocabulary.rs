@@ -1,6 +1,8 @@
 //! Matches a search against actions: by their labels, by CLI verbs and by common synonyms.
 
-use pooldeck_model::SuggestedCommand;
+use std::collections::BTreeSet;
+
+use pooldeck_model::{SuggestedCommand, inventory::nearest};
 use pooldeck_state::{
     commands::{Spec, registry},
     status::FleetStatus,
@@ -75,6 +77,22 @@ pub fn matches(label: &str, query: &str) -> Option<Match> {
         worst = worst.max(quality);
     }
     Some(worst)
+}
+
+/// Replaces each word of `query` that matches none of `labels` with a similar word of theirs. Both
+/// are in lower case.
+///
+/// A word with a digit stays, because a similar one names another server or run.
+pub fn correct(query: &str, labels: &[String]) -> String {
+    let known: BTreeSet<_> = labels.iter().flat_map(|label| label.split(' ')).collect();
+    let words = query.split_whitespace().map(|word| {
+        let has_digit = word.contains(|character: char| character.is_ascii_digit());
+        if has_digit || labels.iter().any(|label| matches(label, word).is_some()) {
+            return word;
+        }
+        nearest(word, known.iter().copied()).unwrap_or(word)
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns whether `word` is a prefix of one of `words`, or of a part of a hyphenated one.

@@ -198,6 +198,7 @@ fn only_a_typo_suggests_a_similar_command() {
         ("shutdown", "'stop'", false),
         ("pool describ web", "destroy", false),
         ("pool lsit", "'list'", true),
+        ("pool rezise web", "'resize'", true),
     ] {
         let error = parse(&format!("pooldeck {line}")).unwrap_err().to_string();
         assert_eq!(error.contains(similar), is_suggested, "{error}");

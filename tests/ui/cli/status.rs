@@ -64,6 +64,24 @@ fn lists_apply_every_filter() {
 }
 
 #[test]
+fn misspelled_state_or_pool_fails_with_a_suggestion() {
+    let fleet = fleet_with_pool();
+    for (line, code, suggestion) in [
+        ("server list --state sprae", 2, "spare"),
+        ("server list --state ready,unreachble", 2, "unreachable"),
+        ("pool list --state degarded", 2, "degraded"),
+        ("run list --state rolledback", 2, "rolled-back"),
+        ("pool show wbe", 1, "web"),
+        ("pool resize wbe --cores +8 --plan-only", 1, "web"),
+    ] {
+        let output = fleet.run(line);
+        let hint = format!("did you mean `{suggestion}`?");
+        assert_eq!(output.code, code, "{output:?}");
+        assert!(output.stderr.contains(&hint), "{output:?}");
+    }
+}
+
+#[test]
 fn summaries_show_alerts_where_they_belong() {
     let fleet = fleet_with_pool();
     fleet.rack.power_off(&"s03".parse().unwrap());

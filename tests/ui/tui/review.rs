@@ -151,6 +151,14 @@ fn move_shows_both_pools_and_names_the_one_to_type() {
 }
 
 #[test]
+fn tab_key_says_how_to_leave_a_review() {
+    Driver::at(GROW)
+        .press("2")
+        .shows("Press Esc to leave")
+        .shows("Review");
+}
+
+#[test]
 fn planning_again_clears_the_typed_name() {
     let mut ui = Driver::at(SHRINK);
     ui.press("web Tab r Enter").wrote_nothing();

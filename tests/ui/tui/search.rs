@@ -20,6 +20,9 @@ fn verbs_of_the_cli_and_synonyms_find_their_actions() {
         ("renew-certs lab", "▶ pooldeck pool renew-certs lab"),
         ("schedule back web", "▶ Schedule backups of web"),
         ("run 12", "▶ Run 12"),
+        ("rsize", "Did you mean: resize"),
+        ("rezise wbe", "▶ Resize web"),
+        ("ssh s96", "Nothing to show"),
     ] {
         Driver::on(fixture::in_maintenance("s05", 60), ":")
             .key(query)

@@ -47,7 +47,18 @@ const MAX_INSPECTION_AGE: SignedDuration = SignedDuration::from_mins(2);
 const MAX_EVIDENCE_AGE: SignedDuration = SignedDuration::from_secs(100);
 
 /// What is wrong. `Display` gives the second half of its alert's ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::EnumIter,
+)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum FaultKind {

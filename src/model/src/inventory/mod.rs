@@ -209,8 +209,8 @@ fn read_with(
 pub fn nearest<'a>(text: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     candidates
         .into_iter()
-        .map(|candidate| (strsim::levenshtein(text, candidate), candidate))
-        // Allow one edit for every three characters, and at least one.
+        .map(|candidate| (strsim::osa_distance(text, candidate), candidate))
+        // Allow one edit for every three characters, and at least one. A transposition is one edit.
         .filter(|(edits, candidate)| *edits <= candidate.len().max(3) / 3)
         .min_by_key(|(edits, _)| *edits)
         .map(|(_, candidate)| candidate)
@@ -229,6 +229,7 @@ mod tests {
             Some("pooldeck_labels")
         );
         assert_eq!(nearest("xyz", candidates), None);
+        assert_eq!(nearest("wbe", ["lab", "web"]), Some("web"));
         assert_eq!(nearest("", candidates), None);
     }
 }

@@ -327,6 +327,26 @@ pub fn blocked_drain_lines(run: &Run) -> Vec<String> {
     lines
 }
 
+/// Every result of [`state`].
+pub const STATES: [&str; 16] = [
+    "running",
+    "blocked",
+    "paused",
+    "waiting",
+    "rolling back",
+    "finishing",
+    "succeeded",
+    "partially succeeded",
+    "waiting for a CNI",
+    "degraded",
+    "failed",
+    "reverted",
+    "rolled back",
+    "cancelled",
+    "cancelled too late",
+    "stuck",
+];
+
 /// Returns the outcome of a run or, while it is open, its activity.
 pub fn state(run: &Run) -> &'static str {
     run.outcome_label().unwrap_or_else(|| match run.activity() {

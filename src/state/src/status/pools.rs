@@ -12,6 +12,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Request;
 use semver::Version;
+use strum::IntoEnumIterator;
 
 use super::{
     Health, ServerCondition, ServerRow, downtime, resilience::Resilience, servers::is_recent,
@@ -63,7 +64,7 @@ impl ResourceTotals {
 }
 
 /// The observed state of a pool. `Display` gives its table label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumIter)]
 pub enum PoolState {
     Ok,
     /// Not observed yet, or behind a suspected network partition.
@@ -72,6 +73,7 @@ pub enum PoolState {
     Degraded,
     ApiUnreachable,
     /// The most severe fault of the pool itself.
+    #[strum(disabled)]
     Fault(FaultKind),
     /// Powered off on purpose.
     ShutDown,
@@ -115,6 +117,12 @@ impl PoolActivity {
 }
 
 impl PoolState {
+    /// Returns every possible label, some of them repeatedly.
+    pub fn labels() -> impl Iterator<Item = &'static str> {
+        let faults = FaultKind::iter().map(Self::Fault);
+        Self::iter().chain(faults).map(Self::label)
+    }
+
     pub const fn health(self) -> Health {
         self.describe().0
     }

@@ -20,6 +20,7 @@ use pooldeck_planner::{
     plan::{Action, procedures::warm},
     steps::NodeEffect,
 };
+use strum::IntoEnumIterator;
 
 use super::{
     Health,
@@ -42,7 +43,7 @@ pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
 }
 
 /// The most important fact about a server right now. `Display` gives its table label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumIter)]
 pub enum ServerCondition {
     Ok,
     /// A spare that has the packages and images of a pool, or those that the inventory names.
@@ -71,6 +72,7 @@ pub enum ServerCondition {
     /// Between two steps, or a finished change has not been observed yet.
     Changing,
     /// Executing this step.
+    #[strum(disabled)]
     Running(Action),
     RollingBack,
     /// Its run is waiting for a precondition or for an operator.
@@ -81,15 +83,18 @@ pub enum ServerCondition {
     Partitioned,
     /// SSH works, but the Node cannot be read.
     ApiUnreachable,
+    #[strum(disabled)]
     ConnectFailed(ConnectErrorKind),
     /// Answers SSH, but is slow to probe.
     Overloaded,
     /// Unreachable over SSH and NotReady.
     Down,
     /// A pool member with this fault.
+    #[strum(disabled)]
     Fault(FaultKind),
     /// NotReady only because the operator has yet to install a CNI.
     AwaitingCni,
+    #[strum(disabled)]
     Pressure(PressureKind),
     /// Cordoned outside a maintenance window.
     Cordoned,
@@ -100,6 +105,16 @@ pub enum ServerCondition {
 }
 
 impl ServerCondition {
+    /// Returns every possible label, some of them repeatedly.
+    pub fn labels() -> impl Iterator<Item = &'static str> {
+        Self::iter()
+            .chain(Action::ALL.map(Self::Running))
+            .chain(ConnectErrorKind::iter().map(Self::ConnectFailed))
+            .chain(FaultKind::iter().map(Self::Fault))
+            .chain(PressureKind::iter().map(Self::Pressure))
+            .map(Self::label)
+    }
+
     pub fn health(self) -> Health {
         self.describe().0
     }

@@ -83,6 +83,8 @@ struct Search {
     fixed: usize,
     query: String,
     has_pool_actions: bool,
+    /// The query whose results are listed, if the typed one has none.
+    correction: Option<String>,
 }
 
 impl Menu {
@@ -155,6 +157,7 @@ impl Menu {
                 fixed: items.len(),
                 query: String::new(),
                 has_pool_actions: false,
+                correction: None,
             }),
             filter: Filter {
                 editing: true,
@@ -245,17 +248,34 @@ impl Menu {
         rows
     }
 
-    /// Returns the items that match the filter.
-    fn matching_rows(&self) -> Vec<Row> {
+    /// Returns the items that match the filter. A search without results tries a corrected spelling.
+    fn filtered_rows(&mut self) -> Vec<Row> {
         let query = self.filter.input.value().to_lowercase();
+        let mut rows = self.matching_rows(&query);
+
+        let mut correction = None;
+        if rows.is_empty() && self.search.is_some() {
+            let labels = self.items.iter().map(|item| item.label.to_lowercase());
+            let corrected = vocabulary::correct(&query, &labels.collect::<Vec<_>>());
+            rows = self.matching_rows(&corrected);
+            correction = (!rows.is_empty()).then_some(corrected);
+        }
+        if let Some(search) = &mut self.search {
+            search.correction = correction;
+        }
+        rows
+    }
+
+    /// Returns the items that match `query`, which is in lower case.
+    fn matching_rows(&self, query: &str) -> Vec<Row> {
         let mut rows: Vec<_> = self
             .items
             .iter()
             .enumerate()
-            .filter_map(|(index, item)| Some((rank(item, &query)?, index)))
+            .filter_map(|(index, item)| Some((rank(item, query)?, index)))
             .collect();
         let has_phrase =
-            |(_, index): &(_, usize)| self.items[*index].label.to_lowercase().contains(&query);
+            |(_, index): &(_, usize)| self.items[*index].label.to_lowercase().contains(query);
         if self.search.is_some() {
             rows.sort_unstable();
         } else if rows.iter().any(has_phrase) {
@@ -428,7 +448,7 @@ impl Screen for Menu {
         self.extend_search(ctx);
 
         let rows = match self.visible_level() {
-            Level::All => self.matching_rows(),
+            Level::All => self.filtered_rows(),
             Level::Summary => self.summary_rows(),
             Level::Group(group) => self.rows_where(|item| item.group == Some(group)),
         };
@@ -494,9 +514,12 @@ impl Screen for Menu {
         let gutter = headings.map(|heading| heading.len() + 2).max();
         self.table.gutter = cells(gutter.unwrap_or(0));
 
-        let (width, rows) = if self.search.is_some() {
-            let help = "Type an action and a pool or server: upgrade web";
-            block = block.title_bottom(caption(theme.muted(help)));
+        let (width, rows) = if let Some(search) = &self.search {
+            let help = match &search.correction {
+                Some(query) => Span::styled(format!("Did you mean: {query}"), theme.degraded),
+                None => theme.muted("Type an action and a pool or server: upgrade web"),
+            };
+            block = block.title_bottom(caption(help));
             (68, 16)
         } else {
             let longest = self.items.iter().map(|item| item.label.len()).max();
