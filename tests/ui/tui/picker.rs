@@ -100,7 +100,7 @@ fn invalid_size_is_shown_as_typed_and_has_no_preview() {
     for (keys, typed, error) in [
         ("1.5", "[1.5 ]", "Cores: invalid number"),
         ("1k", "[1k ]", "Cores: invalid number"),
-        ("Tab 1tb", "[1tb ]", "Memory: missing or unknown unit"),
+        ("Tab 1tb", "[1tb ]", "unit in `1tb`"),
         ("Tab +.5T", "[+.5T ]", "Memory: invalid quantity"),
     ] {
         let mut ui = Driver::at("jj R");
@@ -121,10 +121,7 @@ fn effect_starts_with_the_worst_risk_and_scrolls() {
     let position = |part| text.find(part).expect(&text);
     assert!(position("│ ✕ ") < position("│ = "), "{text}");
 
-    for (keys, hint, scroll) in [
-        ("", "PgDn for more", "PgDn"),
-        ("Down", "Tab for more", "Tab End"),
-    ] {
+    for (keys, hint, scroll) in [("", "PgDn: more", "PgDn"), ("Down", "Tab: more", "Tab End")] {
         let mut ui = Driver::at("jj R 12");
         ui.press(keys).shows(hint).shows("96 → 12");
         ui.press(scroll).lacks("96 → 12");
@@ -210,9 +207,11 @@ fn selection_resets_when_the_pool_changes() {
 
 #[test]
 fn servers_chosen_by_the_planner_are_listed_first() {
-    let text = Driver::at("jj R +16").text_at(80, 16);
-    let mut rows = text.lines().filter(|it| it.contains("[x]"));
-    assert!(rows.next().unwrap().contains("+ add"), "{text}");
+    for keys in ["jj R +16", "jj R +16 /zone=b Enter"] {
+        let text = Driver::at(keys).text_at(80, 16);
+        let mut rows = text.lines().filter(|it| it.contains("[x]"));
+        assert!(rows.next().unwrap().contains("+ add"), "{text}");
+    }
 }
 
 #[test]

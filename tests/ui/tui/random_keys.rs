@@ -70,8 +70,11 @@ fn submitted_plan_is_the_displayed_one() {
                         [('+', &plan.summary.incoming), ('-', &plan.summary.outgoing)]
                     {
                         for member in members {
+                            let mut groups = shown
+                                .lines()
+                                .filter(|line| line.starts_with(&format!("│ {sign} ")));
                             assert!(
-                                shown.contains(&format!("{sign} {}", member.server)),
+                                groups.any(|line| line.contains(member.server.as_str())),
                                 "{shown}"
                             );
                         }

@@ -96,7 +96,7 @@ fn table_words(screen: &str, heading: &str) -> BTreeSet<String> {
         .lines()
         .skip_while(|line| !line.contains(heading))
         .take_while(|line| line.starts_with('│'))
-        .flat_map(|line| line.split([' ', '│', '■', '·']))
+        .flat_map(|line| line.split([' ', '│', '■', '·', '↓']))
         .filter(|word| word.is_ascii())
         .map(str::to_owned)
         .collect()

@@ -47,7 +47,7 @@ impl Picker {
                 Focus::Servers => Command::Next,
                 _ => Command::PageDown,
             });
-            title.push_span(theme.muted(format!(" ({key} for more)")));
+            title.push_span(theme.muted(format!(" ({key}: more)")));
         }
         self.effect_scroll
             .render(theme, vec![Section { title, lines }], area, buf);

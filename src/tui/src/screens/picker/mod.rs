@@ -700,9 +700,10 @@ fn is_size_command(ctx: &Context, input: &TextInput, event: &Event) -> bool {
             | Command::BestFit
             | Command::Filter
             | Command::Sort
-            | Command::Help,
+            | Command::Help
+            | Command::Close,
         ) => true,
-        Some(Command::Down | Command::Mark | Command::Close) => input.value().is_empty(),
+        Some(Command::Down | Command::Mark) => input.value().is_empty(),
         _ => false,
     }
 }

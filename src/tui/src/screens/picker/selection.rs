@@ -71,8 +71,9 @@ impl Picker {
             .map(|member| member.server.clone())
             .collect();
 
-        // The rows are not reordered while the operator moves through them.
-        if self.focus != Focus::Servers {
+        // The rows are not reordered while the operator moves through them. Typing a filter also
+        // focuses the table, but leaves the cursor on the first row.
+        if self.focus != Focus::Servers || self.table.selected() == self.table.keys().first() {
             let members = result.iter().flat_map(|plan| &plan.summary.incoming);
             let chosen = members.map(|member| &member.server).chain(&self.changes);
             self.pinned = chosen.cloned().collect();
