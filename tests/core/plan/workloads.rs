@@ -106,6 +106,36 @@ fn pod_with_two_budgets_is_blocked() {
 }
 
 #[test]
+fn replicas_with_different_templates_are_counted_together() {
+    let selector = json!({"matchLabels": {"app": "db"}});
+    let budget = json!({
+        "kind": "PodDisruptionBudget",
+        "metadata": {"namespace": "a", "name": "db"},
+        "spec": {"maxUnavailable": 1, "selector": selector},
+        "status": {"currentHealthy": 2, "desiredHealthy": 1, "expectedPods": 2, "disruptionsAllowed": 1},
+    });
+    let pods_with = |spec: &Value| {
+        let mut pods = vec![
+            pod("db", "s03", "1", spec),
+            pod("db", "s03", "2", &json!({})),
+        ];
+        pods[1]["metadata"]["name"] = "db-1".into();
+        pods
+    };
+
+    let mut stranded = pods_with(&json!({"nodeSelector": {"disk": "ssd"}}));
+    stranded.push(budget);
+    let rows = removing_s03(&stranded);
+    assert!(
+        rows[0].ends_with("PDB a/db may then block the drain"),
+        "{rows:?}"
+    );
+
+    let plan = web(&pods_with(&json!({}))).plan(&remove(&["s03"])).unwrap();
+    assert!(plan.summary.pods.workloads()[0].stops_all_replicas);
+}
+
+#[test]
 fn coredns_moves_to_the_control_plane() {
     let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "dns"}}});
     let spec = json!({

@@ -101,6 +101,17 @@ impl Rescheduling {
                 }
             }
 
+            // The pods of one workload or budget can have several templates, such as one for each zone.
+            let mut by_workload = BTreeMap::<&Workload, u32>::new();
+            let mut by_budget = BTreeMap::<&String, u32>::new();
+            for (id, prediction) in &forecast.predictions {
+                let template = &status.templates[*id];
+                *by_workload.entry(&template.workload).or_default() += prediction.pods;
+                if let Some(budget) = &template.budget {
+                    *by_budget.entry(budget).or_default() += prediction.pods;
+                }
+            }
+
             for (id, prediction) in &forecast.predictions {
                 let template = &status.templates[*id];
                 let impact = workloads.entry(&template.workload).or_default();
@@ -117,10 +128,11 @@ impl Rescheduling {
                 impact
                     .other_concerns
                     .extend(self_affinity(template, prediction.pods));
-                impact.stops_all_replicas |= prediction.pods > 1
-                    && replicas.get(&template.workload) == Some(&prediction.pods);
+                let evicted = by_workload[&template.workload];
+                impact.stops_all_replicas |=
+                    evicted > 1 && replicas.get(&template.workload) == Some(&evicted);
                 if let Some(budget) = &template.budget
-                    && is_paced(status, budget, names, prediction.pods)
+                    && is_paced(status, budget, names, by_budget[budget])
                 {
                     impact.paced_by.clone_from(&template.budget);
                 }
