@@ -14,10 +14,10 @@ use pooldeck_captain::{Retention, captain};
 use pooldeck_model::{
     ConnectErrorKind, MachineId, PoolName, RunId, ScriptVerb, ServerState, server_state,
 };
-use pooldeck_planner::plan::IfBlocked;
+use pooldeck_planner::plan::{Action, IfBlocked};
 use pooldeck_sim::{ScriptFault, host::SimDisk};
 use pooldeck_state::{
-    run::Outcome,
+    run::{Outcome, StepState},
     status::{
         FleetStatus,
         timeline::{EntryType, TimelineEntry},
@@ -36,6 +36,7 @@ use crate::{
     crash::remove_worker,
     support::{
         backups::BackupDir,
+        control_planes::{VIP, set_vip},
         site::{TestSite, create, destroy, reboot, resize},
     },
 };
@@ -255,6 +256,50 @@ async fn restart_pauses_runs_only_after_long_downtime() {
     // The drain awaits an operator after 15 minutes, so the run has been idle for 11.
     assert!(!is_paused_after_restart(Duration::from_mins(26), Duration::from_secs(5)).await);
     assert!(is_paused_after_restart(Duration::from_mins(1), Duration::from_mins(11)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_keeps_the_limit_on_parallel_steps() {
+    let action = Action::ConfigureEndpoint;
+    let limit = action.spec().max_parallel.unwrap();
+    let site = TestSite::uniform(&[("web", limit + 4)], 0);
+    for worker in site.workers("web") {
+        let slow = ScriptFault::Slow(200);
+        site.sim
+            .inject_fault(&worker, "configure-endpoint", ScriptVerb::Apply, slow, 1);
+    }
+
+    let captain = site.captain();
+    let run = site.start(set_vip("web", VIP)).await;
+    let running = |snapshot: &Snapshot| {
+        let steps = snapshot.runs[&run].progress();
+        steps
+            .filter(|(step, progress)| {
+                step.action == action && progress.state == StepState::Running
+            })
+            .count()
+    };
+    site.wait_until("the limit is reached", |snapshot| {
+        (running(snapshot) == limit).then_some(())
+    })
+    .await;
+
+    captain.abort();
+    drop(captain.await);
+    let epoch = site.store.lease().unwrap().unwrap().epoch;
+    site.store.resign(epoch).unwrap();
+    let next = site.captain();
+
+    let outcome = site.wait_until("the run ends", |snapshot| {
+        assert!(
+            running(snapshot) <= limit,
+            "{} steps run",
+            running(snapshot)
+        );
+        snapshot.runs[&run].outcome.clone()
+    });
+    assert_eq!(outcome.await, Outcome::Succeeded);
+    next.abort();
 }
 
 #[tokio::test(start_paused = true)]

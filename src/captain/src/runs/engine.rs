@@ -141,7 +141,7 @@ impl Engine {
             let is_held = (suspended && !is_power_run) || state.snapshot.stop_of(run).is_some();
             let mut attempts = self.orphaned_attempts(run);
             if !is_held && !self.has_superseded_tasks(run) {
-                attempts.extend(self.new_attempts(run, now));
+                attempts.extend(self.new_attempts(run, &attempts, now));
             }
 
             for attempt in attempts {
@@ -263,13 +263,16 @@ impl Engine {
     }
 
     /// Returns the ready attempts that fit within the run's concurrency limits: one step per server,
-    /// the limit of each action, and that of kubectl steps.
-    fn new_attempts(&self, run: &Run, now: Timestamp) -> Vec<Attempt> {
+    /// the limit of each action, and that of kubectl steps. The `orphaned` attempts count as running.
+    fn new_attempts(&self, run: &Run, orphaned: &[Attempt], now: Timestamp) -> Vec<Attempt> {
         // Count tasks instead of journaled steps, because a task runs a check before it journals.
         let mut by_action = BTreeMap::<Action, usize>::new();
         let mut kubectl_steps = 0;
         let mut busy = BTreeSet::new();
-        for step in self.running_steps(run) {
+        let orphaned = orphaned
+            .iter()
+            .filter_map(|attempt| run.plan().step(attempt.job.step));
+        for step in self.running_steps(run).chain(orphaned) {
             *by_action.entry(step.action).or_default() += 1;
             kubectl_steps += usize::from(step.action.runs_on() == RunsOn::ControlPlane);
             busy.insert(&step.target);
