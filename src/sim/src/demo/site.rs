@@ -310,8 +310,10 @@ fn preflight_findings() -> Vec<PreflightFinding> {
 /// Adds a demo pool's pods, Warning events and namespaces to its cluster.
 fn deploy(cluster: &mut SimCluster, pool: &Pool) {
     deploy_workloads(cluster, pool);
-    if pool.name.as_str() == "web" {
-        deploy_web_extras(cluster, pool);
+    match pool.name.as_str() {
+        "web" => deploy_web_extras(cluster, pool),
+        "lab" => deploy_lab_extras(cluster, pool),
+        _ => (),
     }
     cluster.recurring_warnings = WARNINGS.to_vec();
     add_namespaces(cluster, pool.name.as_str());
@@ -362,7 +364,8 @@ fn deploy_workloads(cluster: &mut SimCluster, pool: &Pool) {
     }
 }
 
-/// Gives `web` the consumers of its add-ons, a PDB, a pod with local data and one with a node selector.
+/// Gives `web` the consumers of its add-ons, a PDB, a pod with local data, one with a node selector and
+/// a single replica.
 fn deploy_web_extras(cluster: &mut SimCluster, pool: &Pool) {
     for (capability, name) in CONSUMERS {
         let consumers = cluster.addons.consumers.entry(capability).or_default();
@@ -395,6 +398,23 @@ fn deploy_web_extras(cluster: &mut SimCluster, pool: &Pool) {
         .terminations
         .insert("shop/db".to_owned(), termination);
     cluster.exit_seconds.insert("shop/db".to_owned(), 25);
+
+    // A drain starts the replacement of a single replica first.
+    let admin = cluster.add_pod("shop/admin", PodController::Deployment, 0, Bytes(0));
+    admin.node = worker_name(pool, 3);
+}
+
+/// Gives `lab` a PDB that blocks the drain of its first worker.
+fn deploy_lab_extras(cluster: &mut SimCluster, pool: &Pool) {
+    // A StatefulSet cannot start a second copy of its only pod, so the PDB never allows the eviction.
+    let queue = cluster.add_pod("staging/queue", PodController::StatefulSet, 0, Bytes(0));
+    queue.node = worker_name(pool, 0);
+    cluster.budgets.insert("staging/queue".to_owned(), 1);
+}
+
+fn worker_name(pool: &Pool, index: usize) -> Option<String> {
+    let (name, _) = pool.with_role(Role::Worker).nth(index)?;
+    Some(name.to_string())
 }
 
 /// Adds the labels and volume claims of the pool's [`NAMESPACES`].
