@@ -918,6 +918,9 @@ impl Captain {
         if let Some(pool) = snapshot.fleet.pools.get(pool) {
             status.discount_shared_mounts(&shared_mounts(pool, &snapshot.observed));
         }
+        if let (Some(pool), Some(previous)) = (snapshot.fleet.pools.get(pool), previous) {
+            status.keep_former_roles(previous, pool);
+        }
         let status = &status;
 
         let pools = &mut self.state.snapshot.observed.pools;

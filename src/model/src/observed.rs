@@ -24,6 +24,7 @@ use crate::{
         control_plane::Inspection,
         discovery::Discovery,
         node_problem::NodeProblem,
+        node_role::NodeRole,
         omission::Omission,
         pods::{BudgetStatus, EvictablePods, Resources},
         replacement::ReplacementCheck,
@@ -557,6 +558,10 @@ pub struct ClusterStatus {
     pub error: Option<String>,
     /// By node name.
     pub nodes: BTreeMap<String, NodeStatus>,
+    /// The last role of each member whose Node was deleted and has not been tested since. Set by the
+    /// captain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub former_roles: BTreeMap<String, NodeRole>,
     /// Number of unscheduled pods.
     pub pending: u32,
     /// Since when there have continuously been unscheduled pods. Set by the captain.
@@ -701,6 +706,8 @@ pub struct NodeStatus {
     /// The current labels (`KEY=VALUE`) and taints whose keys pooldeck has set, separated by spaces.
     #[serde(skip_serializing_if = "is_default")]
     pub managed: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub role: NodeRole,
     /// The pods on the node, with a count for each template.
     pub placed: Vec<(TemplateId, u32)>,
     /// Cluster Autoscaler's `scale-down-disabled` annotation.

@@ -17,6 +17,7 @@ use pooldeck_model::{
     ClusterStatus, NodeStatus, Pool, Script, Server, ServerName,
     cluster::{
         cluster_health::WarningEvent,
+        node_role::NodeRole,
         pods::Resources,
         pool_usage::{SAMPLE_INTERVAL, UsageSample},
         replacement::{CheckPurpose, ReplacementCheck, ReplacementFinding},
@@ -303,6 +304,13 @@ fn managed(node: &SimNode) -> String {
     marks.collect::<Vec<_>>().join(" ")
 }
 
+/// Returns a node's role. No simulated controller sets labels.
+fn role(name: &str, node: &SimNode) -> NodeRole {
+    let managed = node.annotations.get(MANAGED_ANNOTATION);
+    let managed = managed.map_or("", String::as_str);
+    NodeRole::new(name, &node.labels, node.all_taints(), managed)
+}
+
 /// Returns a node's labels, with its hostname only if a pod's constraint refers to that.
 fn labels(cluster: &SimCluster, name: &str, node: &SimNode) -> Labels {
     let mut labels = node.labels.clone();
@@ -339,6 +347,7 @@ fn nodes(
                 .then_some(node.last_heartbeat),
             pressures: Vec::new(),
             managed: managed(node),
+            role: role(name, node),
             extended: crate::cluster::gpu_resource(cluster.advertised_gpus(node)),
             tainted: node.startup_taint || !node.taints.is_empty(),
             startup_taint: node.startup_taint,

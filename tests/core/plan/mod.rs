@@ -6,6 +6,7 @@ mod availability;
 pub mod fixtures;
 mod harmless;
 mod limits;
+mod node_roles;
 #[expect(dead_code, reason = "the planner's own tests use the rest")]
 #[path = "../../../src/planner/tests/plan/preview.rs"]
 mod preview;

@@ -94,6 +94,8 @@ class Reboot(RebootScenario, HealthScenario):
         eventually("all are known", lambda: known() >= {"certificate", "ca", "kubelet-certificate", "kubeconfig", "end-of-life"}, 90, 3)
 
     def test_6_urgent_work_passes_the_paused_run(self):
+        self.k("label", "node", DEAD, "node-role.kubernetes.io/ingress=", "disktype=ssd")
+        self.k("taint", "node", DEAD, "dedicated=db:PreferNoSchedule")
         self.await_plan()
         self.k("create", "configmap", "hold", "--from-literal=open=no")
         self.lab.pooldeck("pool", "set", "web", "--gate", "cm/hold -n default --for jsonpath={.data.open}=yes", "--yes")
@@ -114,6 +116,10 @@ class Reboot(RebootScenario, HealthScenario):
         is_healed = lambda: SPARE in self.k("get", "nodes") and self.runs()[max(self.runs())]["outcome"] == "succeeded"
         eventually("the spare has joined", is_healed, 360, 5)
         self.assertIsNone(self.runs()[self.paused]["outcome"])
+
+        # It takes over the role, but neither the hardware label nor the taints of an unreachable node.
+        self.assertIn(SPARE, self.k("get", "nodes", "-l", "node-role.kubernetes.io/ingress,!disktype"))
+        self.assertEqual(self.k("get", "node", SPARE, "-o", "jsonpath={.spec.taints[*].key}").split(), ["dedicated"])
 
     def test_8_resumed_run_skips_the_dead_worker(self):
         before = self.boot_id(SURVIVOR)

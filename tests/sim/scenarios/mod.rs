@@ -27,6 +27,7 @@ mod lost_workers;
 pub mod maintenance;
 mod manual;
 mod network;
+mod node_roles;
 mod notifications;
 mod overload;
 mod partition;

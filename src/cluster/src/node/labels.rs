@@ -3,6 +3,7 @@
 //! | Variable | Meaning |
 //! |---|---|
 //! | `LABELS`, `TAINTS` | Words of `KEY=VALUE`, and of `KEY[=VALUE]:EFFECT` |
+//! | `INHERITED` | Likewise, those of its predecessor. They are set, but not listed as managed. |
 //! | `REMOVED` | The labels and taints whose removal the operator has seen in the preview |
 //! | `SCHEDULABLE` | `1` removes what keeps pods and load balancers off a control plane, and `0` sets it. |
 //!
@@ -92,6 +93,9 @@ fn change(node: &Node, variables: Variables<'_>, removed: &str) -> NodeChange {
             mark.remove_from(&mut marked);
         }
     }
+    for mark in words("INHERITED").map(Mark::parse) {
+        mark.set_on(&mut marked);
+    }
     for mark in &configured {
         mark.set_on(&mut marked);
     }
@@ -157,7 +161,7 @@ impl<'a> Mark<'a> {
     fn id(&self) -> String {
         match self {
             Self::Label(key, _) => (*key).to_owned(),
-            Self::Taint(taint) => taint_id(taint),
+            Self::Taint(taint) => taint.id(),
         }
     }
 
@@ -168,7 +172,7 @@ impl<'a> Mark<'a> {
             Self::Taint(_) => node
                 .taints
                 .iter()
-                .any(|entry| taint_id(&entry.taint) == self.id()),
+                .any(|entry| entry.taint.id() == self.id()),
         }
     }
 
@@ -190,13 +194,7 @@ impl<'a> Mark<'a> {
             Self::Label(key, _) => {
                 node.labels.remove(*key);
             }
-            Self::Taint(_) => node
-                .taints
-                .retain(|entry| taint_id(&entry.taint) != self.id()),
+            Self::Taint(_) => node.taints.retain(|entry| entry.taint.id() != self.id()),
         }
     }
-}
-
-fn taint_id(taint: &Taint) -> String {
-    format!("{}:{}", taint.key, taint.effect)
 }

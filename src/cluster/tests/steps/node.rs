@@ -166,6 +166,20 @@ fn labels_and_taints_follow_the_inventory_after_any_fault() {
 }
 
 #[test]
+fn inherited_labels_and_taints_are_not_managed() {
+    let mut cluster = Cluster::new();
+    let step = Step::new(ClusterStep::LabelNode)
+        .with("LABELS", "rack=a")
+        .with("INHERITED", "team=db:NoSchedule team=db");
+    cluster.execute(&step).assert_done();
+
+    let metadata = &cluster.node()["metadata"];
+    assert_eq!(metadata["labels"]["team"], "db");
+    assert_eq!(taints(&cluster), ["team:NoSchedule"]);
+    assert_eq!(metadata["annotations"]["pooldeck/managed"], "rack");
+}
+
+#[test]
 fn control_plane_is_opened_for_pods_and_closed_again() {
     let balancers = "node.kubernetes.io/exclude-from-external-load-balancers";
     let mut cluster = Cluster::new();

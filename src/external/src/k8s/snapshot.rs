@@ -17,6 +17,7 @@ use pooldeck_model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster::{
         cluster_health::{Pressure, PressureKind},
+        node_role::NodeRole,
         scheduling::{self, PodTemplate},
     },
     host::packages::leading_version,
@@ -93,6 +94,7 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .map(convert_taint)
             .collect(),
         managed: managed(node),
+        role: role(node, taints),
         data: node_data::declared(node),
         scale_down_disabled: annotations::autoscaler(&node.metadata, "scale-down-disabled")
             == Some("true"),
@@ -144,6 +146,34 @@ fn managed(node: &Node) -> String {
         .filter_map(|id| label_or_taint(node, id))
         .collect::<Vec<_>>()
         .join(" ")
+}
+
+/// Returns the role that people have given the node.
+fn role(node: &Node, taints: &[Taint]) -> NodeRole {
+    // kubectl's field managers are named after its commands, such as `kubectl-label`. pooldeck owns
+    // the labels that the node has inherited.
+    let by_people: BTreeSet<&str> = node
+        .managed_fields()
+        .iter()
+        .filter(|entry| {
+            let manager = entry.manager.as_deref().unwrap_or_default();
+            manager.starts_with("kubectl") || manager == "pooldeck"
+        })
+        .filter_map(|entry| entry.fields_v1.as_ref()?.0["f:metadata"]["f:labels"].as_object())
+        .flat_map(|fields| fields.keys().filter_map(|field| field.strip_prefix("f:")))
+        .collect();
+    let labels = node.labels().iter();
+
+    // All taints have one manager, which is their last writer. But only controllers set `timeAdded`.
+    let taints = taints.iter().filter(|taint| taint.time_added.is_none());
+
+    let managed = node.annotations().get(MANAGED_ANNOTATION);
+    NodeRole::new(
+        &node.name_any(),
+        labels.filter(|(key, _)| by_people.contains(key.as_str())),
+        taints.map(convert_taint),
+        managed.map_or("", String::as_str),
+    )
 }
 
 /// Formats the node's label with the ID `KEY`, or its taint with the ID `KEY:EFFECT`.

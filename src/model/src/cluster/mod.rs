@@ -7,6 +7,7 @@ pub mod discovery;
 pub mod etcd;
 pub mod logs;
 pub mod node_problem;
+pub mod node_role;
 pub mod omission;
 pub mod pods;
 pub mod pool_usage;

@@ -230,16 +230,21 @@ impl PodTemplate {
         )
     }
 
+    /// Returns the keys of the node labels that [`Self::selects_node`] reads.
+    pub fn selected_label_keys(&self) -> impl Iterator<Item = &str> {
+        let affinity = self.node_affinity.iter().flat_map(NodeAffinity::keys);
+        affinity.chain(self.node_selector.keys())
+    }
+
+    /// Returns the keys of the node labels that say where the pod's volumes are.
+    pub fn volume_label_keys(&self) -> impl Iterator<Item = &str> {
+        self.volume_affinity.iter().flat_map(NodeAffinity::keys)
+    }
+
     /// Returns the keys of the node labels that the constraints refer to.
     pub fn node_label_keys(&self) -> impl Iterator<Item = &str> {
-        let terms = self
-            .node_affinity
-            .iter()
-            .chain(&self.volume_affinity)
-            .flat_map(|affinity| &affinity.0);
-        terms
-            .flat_map(|term| term.labels.keys())
-            .chain(self.node_selector.keys())
+        self.selected_label_keys()
+            .chain(self.volume_label_keys())
             .chain(self.topology_keys())
     }
 
@@ -382,6 +387,10 @@ impl NodeAffinity {
             .iter()
             .any(|term| term.labels.matches(labels) && term.name.matches_with(|_| Some(name)))
     }
+
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flat_map(|term| term.labels.keys())
+    }
 }
 
 /// A taint of a node.
@@ -397,6 +406,13 @@ impl Taint {
 
     /// The key of the taint that the node controller keeps on a cordoned node.
     pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+
+    pub const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+
+    /// Returns `KEY:EFFECT`, of which a node has at most one.
+    pub fn id(&self) -> String {
+        format!("{}:{}", self.key, self.effect)
+    }
 
     pub fn no_schedule(key: &str) -> Self {
         Self {

@@ -420,10 +420,7 @@ impl FromStr for Taint {
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let (pair, effect) = text.rsplit_once(':').unwrap_or_default();
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if !is_label_key(key)
-            || !is_label_value(value)
-            || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect)
-        {
+        if !is_label_key(key) || !is_label_value(value) || !Self::EFFECTS.contains(&effect) {
             return Err(Diagnostic::invalid_input(
                 format!("invalid taint `{}`", text.escape_debug()),
                 "use KEY=VALUE:EFFECT or KEY:EFFECT, where EFFECT is NoSchedule, PreferNoSchedule or NoExecute",

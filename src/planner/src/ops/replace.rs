@@ -88,7 +88,7 @@ impl Operation for Replace {
             .iter()
             .map(|spare| (spare.name(), spare.capacity))
             .collect();
-        let impact = PodImpact::of(context, pool, outgoing, lost, &joining);
+        let impact = PodImpact::replacing(context, pool, outgoing, lost, &joining, Some(name));
         let awaits_cni = context.observed.awaits_cni(pool);
         let steps = if incoming.is_empty() && outgoing.is_empty() {
             Vec::new()

@@ -52,7 +52,7 @@ pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
     checks::{availability, health, local_volumes, next_boot, preflight, removal, stored_data},
     draft::Draft,
-    procedures::{gates, gpus, power, reuse},
+    procedures::{gates, gpus, power, reuse, succession},
     script::env,
 };
 pub use self::{
@@ -85,6 +85,7 @@ pub(crate) fn complete<R: PlanRequest>(
 ) -> Result<Plan<R>, PlanError> {
     power::wake_spares(&mut draft, context);
     reuse::reboot_before_release(&mut draft, context);
+    succession::hand_over(&mut draft, context);
 
     availability::check_idle_runs(&draft, context)?;
     availability::check_host_keys(&draft, context)?;
@@ -99,6 +100,7 @@ pub(crate) fn complete<R: PlanRequest>(
     availability::warn_unavailable(&mut draft, context);
     preflight::add_cautions(&mut draft, context);
     removal::warn_held_pods(&mut draft, context);
+    pods::lost_roles::describe(&mut draft, context);
     draft.note_node_test();
     gates::evaluate(&mut draft, context)?;
     gates::describe(&mut draft, context);

@@ -11,7 +11,7 @@ use pooldeck_planner::{
         PlanContext, Site,
         checks::{skip, stored_data},
         pods::PodImpact,
-        procedures::power::shut_down_error,
+        procedures::{power::shut_down_error, succession},
     },
 };
 
@@ -199,7 +199,8 @@ fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Regressions
             .filter(|name| !run.has_joined(name) && run.is_advancing(name))
             .filter_map(|name| Some((name, pool.members.get(name)?.capacity)))
             .collect();
-        PodImpact::of(context, pool, &batches.concat(), &[], &joining)
+        let predecessor = succession::predecessor(&plan.policy, pool);
+        PodImpact::replacing(context, pool, &batches.concat(), &[], &joining, predecessor)
     };
 
     let mut changes = Vec::new();

@@ -277,6 +277,10 @@ impl<'a> Builder<'a> {
     }
 
     fn set_labels_and_taints(&mut self) {
+        for mark in self.var("INHERITED").split_whitespace() {
+            let verb = if mark.contains(':') { "taint" } else { "label" };
+            self.kubectl("{} node NODE --overwrite {}", &[verb, mark]);
+        }
         for (verb, variable) in [("label", "LABELS"), ("taint", "TAINTS")] {
             let words: Vec<_> = self.var(variable).split_whitespace().collect();
             if !words.is_empty() {

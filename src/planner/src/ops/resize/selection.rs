@@ -295,8 +295,8 @@ impl<'a> Selector<'_, 'a> {
         moved: &[WorkerOption<'a>],
     ) -> Option<JointRisk> {
         let selected = moved.iter().filter(|server| server.member);
-        let mut leaving: Vec<_> = selected.map(|server| server.name).collect();
-        leaving.extend(&self.request.remove);
+        let mut leaving: Vec<_> = selected.map(|server| server.name.clone()).collect();
+        leaving.extend(self.request.remove.iter().cloned());
         leaving.sort_unstable();
 
         let spares = fixed.iter().chain(moved).filter(|server| !server.member);

@@ -18,6 +18,7 @@ mod cluster_view;
 mod data;
 mod load;
 mod losses;
+pub(crate) mod lost_roles;
 mod new_node;
 mod node_preview;
 mod pending;
@@ -62,7 +63,7 @@ use super::{
     PlanContext,
     format::{count, list},
 };
-use crate::plan::scheduler::NodeFate;
+use crate::plan::{procedures::succession, scheduler::NodeFate};
 
 /// Accepts the loss of any workload. Used when the pool is destroyed.
 pub(crate) const ANY_WORKLOAD: &str = "*";
@@ -122,19 +123,40 @@ impl PodImpact {
         lost: &[ServerName],
         joining: &[(&ServerName, Capacity)],
     ) -> Self {
+        let predecessor = succession::swapped(drained, joining.len());
+        Self::replacing(context, pool, drained, lost, joining, predecessor)
+    }
+
+    /// Like [`Self::of`], when the `joining` workers take over the role of `predecessor`.
+    pub fn replacing(
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        drained: &[ServerName],
+        lost: &[ServerName],
+        joining: &[(&ServerName, Capacity)],
+        predecessor: Option<&ServerName>,
+    ) -> Self {
         Self::losses(context, pool, drained, lost).with_rescheduling(
             context,
             pool,
             &[drained.to_vec()],
             NodeFate::Deleted,
             joining,
+            predecessor,
         )
     }
 
     /// Assesses the sudden failure of the `failed` nodes.
     pub fn failure(context: &PlanContext<'_>, pool: &Pool, failed: &[ServerName]) -> Self {
         let impact = Self::losses(context, pool, failed, failed);
-        impact.with_rescheduling(context, pool, &[failed.to_vec()], NodeFate::Failed, &[])
+        impact.with_rescheduling(
+            context,
+            pool,
+            &[failed.to_vec()],
+            NodeFate::Failed,
+            &[],
+            None,
+        )
     }
 
     /// Assesses draining one batch of nodes at a time, which stay in the pool.
@@ -153,7 +175,7 @@ impl PodImpact {
             temporary: true,
             ..Self::losses(context, pool, &batches.concat(), &[])
         };
-        impact.with_rescheduling(context, pool, batches, NodeFate::Cordoned, joining)
+        impact.with_rescheduling(context, pool, batches, NodeFate::Cordoned, joining, None)
     }
 
     /// Adds the scheduling simulation, if the context asks for one and the cluster was observed.
@@ -164,11 +186,9 @@ impl PodImpact {
         batches: &[Vec<ServerName>],
         fate: NodeFate,
         joining: &[(&ServerName, Capacity)],
+        predecessor: Option<&ServerName>,
     ) -> Self {
-        let new_nodes: Vec<_> = joining
-            .iter()
-            .map(|worker| new_node::new_node(context, pool, *worker))
-            .collect();
+        let new_nodes = new_node::new_nodes(context, pool, joining, predecessor);
 
         match ClusterView::of_pool(context, pool) {
             Some(cluster) if context.simulates_drains => {

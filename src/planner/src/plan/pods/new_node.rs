@@ -7,7 +7,7 @@ use pooldeck_model::{
     pool::labels::kubelet_labels,
 };
 
-use crate::plan::{PlanContext, config::reservation::Reservation};
+use crate::plan::{PlanContext, config::reservation::Reservation, procedures::succession};
 
 /// kubelet's default `maxPods`.
 pub(super) const DEFAULT_MAX_PODS: u32 = 110;
@@ -81,4 +81,27 @@ pub(super) fn new_node(
         ..NodeStatus::default()
     };
     (name.to_string(), node)
+}
+
+/// Like [`new_node`] for each of the `joining` servers, which take over the role of `predecessor`.
+pub(super) fn new_nodes(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    joining: &[(&ServerName, Capacity)],
+    predecessor: Option<&ServerName>,
+) -> Vec<(String, NodeStatus)> {
+    let mut nodes = Vec::new();
+    for &(server, capacity) in joining {
+        let (name, mut node) = new_node(context, pool, (server, capacity));
+        if let Some(predecessor) = predecessor {
+            let role = succession::inherited(context, pool, predecessor, server);
+            let taints = role.taints.into_iter();
+            node.labels.extend(role.labels);
+            node.taints
+                .extend(taints.filter(|taint| taint.effect != "PreferNoSchedule"));
+            node.tainted = !node.taints.is_empty();
+        }
+        nodes.push((name, node));
+    }
+    nodes
 }

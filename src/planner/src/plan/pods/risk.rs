@@ -6,11 +6,12 @@ use pooldeck_model::{Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName
 use serde::{Deserialize, Serialize};
 
 use super::{
-    WorkloadResult, availability::Availability, losses::Loss, new_node::new_node,
+    WorkloadResult, availability::Availability, losses::Loss, new_node::new_nodes,
     replacement::EvictedPods,
 };
 use crate::plan::{
     PlanContext, format,
+    procedures::succession,
     scheduler::{Cluster, NodeFate, Reason},
 };
 
@@ -163,15 +164,13 @@ impl JointRisk {
         context: &PlanContext<'_>,
         pool: &Pool,
         costs: &RemovalCosts<'_>,
-        leaving: &[&ServerName],
+        leaving: &[ServerName],
         joining: &[(&ServerName, Capacity)],
     ) -> Option<Self> {
         let status = context.observed.pools.get(&pool.name)?;
-        let joining: Vec<_> = joining
-            .iter()
-            .map(|worker| new_node(context, pool, *worker))
-            .collect();
-        let names: Vec<_> = leaving.iter().map(|name| name.as_str()).collect();
+        let predecessor = succession::swapped(leaving, joining.len());
+        let joining = new_nodes(context, pool, joining, predecessor);
+        let names: Vec<_> = leaving.iter().map(ServerName::as_str).collect();
         let forecast = Cluster::new(status, &joining).drain(&names, NodeFate::Deleted);
 
         let mut certainty = Certainty::Certain;
@@ -207,7 +206,7 @@ impl JointRisk {
                 Certainty::Doubtful => DISRUPTION,
             };
             certainty = certainty.max(of_node);
-            ranked.push((Reverse(at_risk), *name));
+            ranked.push((Reverse(at_risk), name));
         }
         ranked.sort_unstable();
 
@@ -270,7 +269,7 @@ pub(crate) fn safer_removal(
 
     let mut closest = safe.into_iter().take(MAX_ALTERNATIVES);
     let (name, _) = closest.find(|(name, _)| {
-        JointRisk::of(context, pool, &costs, &[name], &[]).is_some_and(|risk| risk.harm == 0)
+        JointRisk::of(context, pool, &costs, std::slice::from_ref(*name), &[]).is_some_and(|risk| risk.harm == 0)
     })?;
     Some(name.clone())
 }

@@ -10,4 +10,5 @@ pub(crate) mod passing;
 pub mod power;
 pub(crate) mod reuse;
 pub(crate) mod rollout;
+pub mod succession;
 pub mod warm;
