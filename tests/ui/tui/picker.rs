@@ -279,14 +279,14 @@ fn unschedulable_workload_is_explained_and_avoided() {
     Driver::on(status.clone(), "jj R Down Space")
         .shows("1 pod becomes unschedulable")
         .shows("shop/db: no other node")
-        .shows("remove s05 instead")
+        .shows("remove s08 instead")
         .press("Enter")
         .shows("Unschedulable: no other node has disk=ssd");
     for keys in ["jj R -", "jj R Down Space ="] {
         let plan = Driver::on(status.clone(), keys)
             .press("Enter web Enter")
             .submitted_plan();
-        assert_eq!(plan.summary.outgoing[0].server.as_str(), "s05");
+        assert_eq!(plan.summary.outgoing[0].server.as_str(), "s08");
     }
 }
 

@@ -13,6 +13,7 @@ use crate::plan::{
     PlanContext, format,
     procedures::succession,
     scheduler::{Cluster, NodeFate, Reason},
+    sizing::workers::removal_order,
 };
 
 /// The weight of a pod that does not return as it was, blocks the drain, or asks not to be evicted.
@@ -252,24 +253,18 @@ pub(crate) fn safer_removal(
     }
 
     let costs = RemovalCosts::of(context, pool);
-    let size = pool.members.get(server)?.capacity;
-    let safe = pool.with_role(Role::Worker).filter(|(name, _)| {
-        *name != server
-            && is_healthy(status, name)
-            && costs.of_node(name.as_str()).harm() == 0
-            && !context.holds_replicas(name)
-    });
-    let mut safe: Vec<_> = safe.collect();
-    safe.sort_by_key(|(_, member)| {
-        (
-            member.capacity.cores.abs_diff(size.cores),
-            member.capacity.memory.0.abs_diff(size.memory.0),
-        )
-    });
+    let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
+    let mut safe: Vec<_> = workers
+        .filter(|name| *name != server && is_healthy(status, name))
+        .filter(|name| costs.of_node(name.as_str()).harm() == 0 && !context.holds_replicas(name))
+        .collect();
+    safe.reverse();
 
-    let mut closest = safe.into_iter().take(MAX_ALTERNATIVES);
-    let (name, _) = closest.find(|(name, _)| {
-        JointRisk::of(context, pool, &costs, std::slice::from_ref(*name), &[]).is_some_and(|risk| risk.harm == 0)
+    let size = pool.members.get(server)?.installed_capacity();
+    let ordered = removal_order(context, pool, size, &safe);
+    let name = ordered.into_iter().take(MAX_ALTERNATIVES).find(|name| {
+        let risk = JointRisk::of(context, pool, &costs, std::slice::from_ref(name), &[]);
+        risk.is_some_and(|risk| risk.harm == 0)
     })?;
     Some(name.clone())
 }
