@@ -120,7 +120,7 @@ impl Devices {
         self.disks.iter().filter(|disk| disk.is_internal())
     }
 
-    /// Lists the disks by kind and size: `2 × 894.3 GiB nvme`.
+    /// Lists the disks by kind and size: `2 × 894 GiB nvme`.
     pub fn describe_disks(&self) -> String {
         let groups = self
             .disks

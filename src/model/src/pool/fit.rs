@@ -184,7 +184,7 @@ mod tests {
             (
                 "1x10,32GB,2GPUs",
                 "1x10,32GB,2gpu",
-                "1 pod of 10 cores, 29.8 GiB, 2 GPUs",
+                "1 pod of 10 cores, 30 GiB, 2 GPUs",
             ),
             ("3x0,1GiB", "3x0,1GiB", "3 pods of 0 cores, 1 GiB"),
         ] {

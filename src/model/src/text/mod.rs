@@ -1,5 +1,6 @@
 //! Small helpers that format and parse text.
 
+pub mod amount;
 pub mod checksum;
 pub mod json_bytes;
 pub mod plural;

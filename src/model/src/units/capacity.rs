@@ -4,7 +4,11 @@ use std::{fmt, iter::Sum, ops::Add, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Diagnostic, cluster::scheduling::is_default, text::plural::count_formatted};
+use crate::{
+    Diagnostic,
+    cluster::scheduling::is_default,
+    text::{amount::amount, plural::count_formatted},
+};
 
 const GIB: u64 = 1 << 30;
 
@@ -207,16 +211,13 @@ impl Bytes {
 }
 
 impl fmt::Display for Bytes {
-    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`. Values from 1 to 51 MiB are
+    /// Formats as GiB, rounded by [`amount`]: `251 GiB`, `7.5 GiB`. Values from 1 to 51 MiB are
     /// formatted in MiB.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let gib = self.as_gib();
-        if self.0 >= 1 << 20 && gib < 0.05 {
+        if (1 << 20..GIB / 20).contains(&self.0) {
             write!(f, "{} MiB", self.0 >> 20)
-        } else if (gib - gib.round()).abs() < 0.05 {
-            write!(f, "{gib:.0} GiB")
         } else {
-            write!(f, "{gib:.1} GiB")
+            write!(f, "{} GiB", amount(self.0, GIB))
         }
     }
 }

@@ -25,6 +25,10 @@ pub enum UsageScope {
     /// The pool's workers.
     #[strum(to_string = "pool/{0}")]
     Pool(PoolName),
+    /// The requests of the pool's pods, as a share of allocatable. It is stored below the pool's key,
+    /// so that the tokens that can read the pool can read it.
+    #[strum(to_string = "pool/{0}/requests")]
+    Requests(PoolName),
     #[strum(to_string = "server/{0}")]
     Server(ServerName),
 }
@@ -33,16 +37,27 @@ impl UsageScope {
     /// Reverses `Display`.
     pub fn parse(text: &str) -> Option<Self> {
         match text.split_once('/') {
-            Some(("pool", name)) => name.parse().ok().map(Self::Pool),
+            Some(("pool", rest)) => match rest.strip_suffix("/requests") {
+                Some(name) => name.parse().ok().map(Self::Requests),
+                None => rest.parse().ok().map(Self::Pool),
+            },
             Some(("server", name)) => name.parse().ok().map(Self::Server),
             _ => (text == "fleet").then_some(Self::Fleet),
+        }
+    }
+
+    /// Returns the scope of a pool's requests, or `None` if this scope is not a pool.
+    pub fn requests(&self) -> Option<Self> {
+        match self {
+            Self::Pool(name) => Some(Self::Requests(name.clone())),
+            _ => None,
         }
     }
 
     pub fn exists_in(&self, fleet: &Fleet) -> bool {
         match self {
             Self::Fleet => true,
-            Self::Pool(name) => fleet.pools.contains_key(name),
+            Self::Pool(name) | Self::Requests(name) => fleet.pools.contains_key(name),
             Self::Server(name) => fleet.servers.contains_key(name),
         }
     }
@@ -89,7 +104,7 @@ impl Ratio {
     }
 
     /// Adds two ratios. The sum is partial if one of them is unknown.
-    fn combine(left: Option<Self>, right: Option<Self>) -> Option<Self> {
+    pub fn combine(left: Option<Self>, right: Option<Self>) -> Option<Self> {
         match (left, right) {
             (Some(left), Some(right)) => Some(Self {
                 used: left.used.saturating_add(right.used),
