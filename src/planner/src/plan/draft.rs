@@ -268,7 +268,7 @@ impl<R> Draft<R> {
     pub fn note_survey(&mut self, survey: &Survey<'_>) {
         let excluded = survey.excluded.iter().map(|exclusion| ExcludedServer {
             server: exclusion.server.clone(),
-            reason: exclusion.state.to_string(),
+            reason: exclusion.describe(),
         });
         self.summary.excluded = excluded.collect();
         self.summary

@@ -90,18 +90,25 @@ impl Shortage {
 
     fn diagnostic(&self) -> Diagnostic {
         let is_increase = self.base != Capacity::default();
-        let amounts = match self.fit {
-            Some((fit, count)) => format!("requested {}, room for {count}", fit.describe()),
-            None if is_increase => format!(
-                "requested another {}, available {}",
-                format::amount(self.desired.saturating_sub(self.base)),
-                format::amount(self.available.saturating_sub(self.base))
-            ),
-            None => format!(
-                "requested {}, available {}",
-                format::amount(self.desired),
-                format::amount(self.available)
-            ),
+        let amounts = if let Some((fit, count)) = self.fit {
+            format!("requested {}, room for {count}", fit.describe())
+        } else {
+            let requested = self.desired.saturating_sub(self.base);
+            let available = self.available.saturating_sub(self.base);
+            let available = available.only_resources_of(requested);
+
+            // Other screens show usable memory, which is less.
+            let basis = if available.memory.0 > 0 {
+                " installed"
+            } else {
+                ""
+            };
+            format!(
+                "requested {}{}, available {}{basis}",
+                if is_increase { "another " } else { "" },
+                format::amount(requested),
+                format::amount(available)
+            )
         };
         let others = if self.new_pool {
             " besides the control plane"
@@ -155,12 +162,15 @@ impl Shortage {
 
             // Rounded down, so that the figure is accepted when pasted into a new request.
             let memory = Bytes::gib(most.memory.0 >> 30);
-            format!(
-                "request at most {sign}{} and {sign}{}, or free more servers; see `pooldeck server list`",
-                format::cpus(most.cores),
-                memory.exact()
-            )
-            .into()
+            let cores = format!("{sign}{}", format::cpus(most.cores));
+            let memory = format!("{sign}{}", memory.exact());
+            let limits = match self.desired.saturating_sub(self.base) {
+                requested if requested.memory.0 == 0 => cores,
+                requested if requested.cores == 0 => memory,
+                _ => format!("{cores} and {memory}"),
+            };
+            format!("request at most {limits}, or free more servers; see `pooldeck server list`")
+                .into()
         }
     }
 
@@ -171,7 +181,7 @@ impl Shortage {
         let mut reasons = BTreeMap::<String, Vec<&ServerName>>::new();
         for exclusion in &self.excluded {
             reasons
-                .entry(exclusion.state.to_string())
+                .entry(exclusion.describe())
                 .or_default()
                 .push(&exclusion.server);
         }

@@ -46,8 +46,8 @@ pub struct PlanSummary {
     pub cannot_shrink: Option<Diagnostic>,
     /// Advice to read before confirming. Unlike a warning, a new one does not invalidate the plan.
     pub cautions: Vec<String>,
-    /// Cautions that describe the data of other pools. They are not stored with the run, because a
-    /// token that is created later can read that.
+    /// Cautions that are not stored with the run: those about the data of other pools, which a later
+    /// token must not read, and the one about an emergency stop.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preview_cautions: Vec<String>,
     /// What the run is meant to do, beyond its title, such as `installs metallb 0.15.2`.
@@ -65,7 +65,7 @@ impl PlanSummary {
     /// capacity after the run, with installed memory.
     pub(crate) fn note_usable_memory(&mut self, installed: Capacity) {
         let (installed, usable) = (installed.memory, self.after.memory);
-        if usable < self.desired.memory && usable < installed {
+        if usable < self.desired.memory && usable.to_string() != installed.to_string() {
             self.effects
                 .push(format!("{installed} installed, {usable} usable"));
         }

@@ -186,7 +186,7 @@ fn excludes_cgroup_v1_for_recent_versions() {
     assert!(!plan.targets().contains(&name("s02")));
     assert_eq!(
         plan.summary.excluded[0].reason,
-        "ineligible: Kubernetes v1.35.1 requires cgroup v2; boot with systemd.unified_cgroup_hierarchy=1, or set `allow_cgroup_v1: true` in `pooldeck_kubernetes`"
+        "spare, but Kubernetes v1.35.1 requires cgroup v2; boot with systemd.unified_cgroup_hierarchy=1, or set `allow_cgroup_v1: true` in `pooldeck_kubernetes`"
     );
 }
 

@@ -77,7 +77,7 @@ fn round_memory_is_met_by_servers_with_that_much_installed() {
         assert_eq!(summary.after.cores, 32, "{spares:?}");
         assert!(summary.after.memory < Bytes::gib(128));
         assert!(
-            summary.effects[1].starts_with("128 GiB installed, 125."),
+            summary.effects[1] == format!("128 GiB installed, {} usable", summary.after.memory),
             "{:?}",
             summary.effects
         );

@@ -345,10 +345,7 @@ pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     // Unless the pool has gates of its own, the first gate only records the available pods.
     let gate_count = steps(Action::Gate).count();
     if gate_count > 1 || (gate_count == 1 && !settings.gates.is_empty()) {
-        let note = format!(
-            "gates for each batch of servers: {}",
-            settings.describe_gates()
-        );
+        let note = format!("gates between servers: {}", settings.describe_gates());
         summary.notes.push(note);
     }
 

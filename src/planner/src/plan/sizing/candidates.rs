@@ -52,6 +52,8 @@ pub struct Exclusion {
     pub server: ServerName,
     /// Never `Spare`.
     pub state: ServerState,
+    /// Whether the server is spare, and only this request cannot use it.
+    is_spare: bool,
 }
 
 impl Exclusion {
@@ -60,6 +62,15 @@ impl Exclusion {
         Self {
             server: server.clone(),
             state: ServerState::Ineligible(reason),
+            is_spare: true,
+        }
+    }
+
+    /// Formats the state and its reason. A spare is called that, as it is in the list of servers.
+    pub fn describe(&self) -> String {
+        match &self.state {
+            ServerState::Ineligible(reason) if self.is_spare => format!("spare, but {reason}"),
+            state => state.to_string(),
         }
     }
 }
@@ -105,6 +116,7 @@ pub(crate) fn survey<'a>(
             Err(state) => survey.excluded.push(Exclusion {
                 server: server.name.clone(),
                 state,
+                is_spare: false,
             }),
         }
     }

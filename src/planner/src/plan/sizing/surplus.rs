@@ -20,6 +20,7 @@ pub(crate) fn explain(query: &WorkerQuery<'_, '_>, workers: &[WorkerOption<'_>])
     let added: Vec<_> = workers
         .iter()
         .filter(|worker| !worker.member && !query.fixed.contains(worker))
+        .copied()
         .collect();
 
     // The sizes are given as the request gives them: as a total, or as an increase.
@@ -46,9 +47,22 @@ pub(crate) fn explain(query: &WorkerQuery<'_, '_>, workers: &[WorkerOption<'_>])
     } else {
         "adds"
     };
+
+    // The request is met with installed memory, but every screen shows what servers can use.
+    let is_total = query.base == Capacity::default();
+    let kept = workers.iter().filter(|worker| worker.member && is_total);
+    let describe = |total: Capacity, added: &[WorkerOption<'_>]| {
+        let hidden = |worker: &WorkerOption<'_>| worker.capacity.saturating_sub(worker.usable);
+        let hidden = kept
+            .clone()
+            .map(hidden)
+            .chain(added.iter().map(hidden))
+            .sum();
+        format::amount(as_requested(total.saturating_sub(hidden)))
+    };
     let surplus = format!(
         "this {verb} {} instead of {}",
-        format::amount(selected),
+        describe(worker_option::total(workers), &added),
         format::amount(requested)
     );
 
@@ -64,13 +78,14 @@ pub(crate) fn explain(query: &WorkerQuery<'_, '_>, workers: &[WorkerOption<'_>])
         return Some(format!("{surplus}, because no spare is smaller"));
     };
 
-    let names = closest
+    let servers: Vec<_> = closest
         .servers
         .iter()
-        .map(|index| query.movable[*index].name);
+        .map(|index| query.movable[*index])
+        .collect();
     Some(format!(
         "{surplus}, because {reason}; the closest alternative {verb} {} ({})",
-        format::amount(as_requested(change.before + closest.total)),
-        format::list(names, 3)
+        describe(change.before + closest.total, &servers),
+        format::list(servers.iter().map(|server| server.name), 3)
     ))
 }
