@@ -35,6 +35,7 @@ use pooldeck_state::{
         Departure, Event, EventKind, Outcome, Reply, Run, RunRecord,
         StepState::{Undone, Verified},
     },
+    status::PoolResources,
     store::{
         Commit, Store, StoreError,
         audit::AuditEntry,
@@ -351,8 +352,13 @@ impl CaptainState {
             commit.put(snapshot, key::server(server), Some(json(&record)?));
         }
 
+        let pool = plan
+            .request
+            .pool()
+            .and_then(|name| snapshot.fleet.pools.get(name));
         let record = RunRecord {
             id,
+            load: pool.map(|pool| PoolResources::of(snapshot, pool, None, now).usage),
             plan: Arc::new(plan),
             by: by.clone(),
             accepted: now,

@@ -10,6 +10,7 @@ use pooldeck_planner::{
 };
 use pooldeck_state::{
     commands,
+    rules::hold::{Conditions, Hold, JobKind},
     store::{
         Store, StoreError,
         command::{Command, CommandKind, CommandResult, Sent, StaleFacts, Submission},
@@ -39,7 +40,9 @@ pub fn preview_within(
         now,
         &site(snapshot),
     );
-    planned.map_err(|error| crate::shortage::explain(snapshot, request, error, now, is_visible))
+    planned
+        .map(|plan| with_stop_caution(snapshot, plan))
+        .map_err(|error| crate::shortage::explain(snapshot, request, error, now, is_visible))
 }
 
 /// Returns the facts to refresh before `request` is previewed, without simulating its drains.
@@ -60,6 +63,16 @@ pub fn stale_before_preview(snapshot: &Snapshot, request: &Request, now: Timesta
         crate::MAX_FACTS_AGE,
         now,
     )
+}
+
+/// Adds a caution to a plan that the captain would reject because of an emergency stop.
+fn with_stop_caution(snapshot: &Snapshot, mut plan: Plan) -> Plan {
+    let hold = Conditions::of(snapshot).hold(JobKind::of_request(&plan.request));
+    if let Some(hold @ Hold::Stop) = hold {
+        let caution = format!("this cannot start while {}", hold.reason());
+        plan.summary.preview_cautions.insert(0, caution);
+    }
+    plan
 }
 
 fn site(snapshot: &Snapshot) -> Site {

@@ -48,6 +48,7 @@ impl RunDriver {
             plan: plan.into(),
             by: "ops1@jump1".into(),
             accepted: now(),
+            load: None,
         };
         Self {
             run: Run::new(record),

@@ -235,6 +235,7 @@ fn finished_run(plan: &Plan, id: u64, seconds: i64, changes: bool) -> Run {
         plan: plan.clone().into(),
         by: "ops1@jump1".into(),
         accepted: fixtures::now(),
+        load: None,
     });
     let mut at = fixtures::now();
     for step in &plan.steps {

@@ -66,6 +66,7 @@ async fn history_survives_restart_and_shows_outages_as_gaps() {
         "NotReady and SSH unreachable for 1m (pool web)"
     );
     assert_eq!(coverage(&site, &server), "-#-#-");
+    assert_eq!(coverage(&site, &UsageScope::Requests(web.clone())), "-#-#");
     assert_eq!(coverage(&site, &UsageScope::Pool(web)), "-#-#");
     captain.abort();
 }

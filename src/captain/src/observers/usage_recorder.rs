@@ -8,7 +8,10 @@ use pooldeck_model::{
     cluster::pool_usage::UsageSample,
     usage::{HistoryRange, Resource, UsageHistory, UsageScope, Utilization},
 };
-use pooldeck_state::store::{self, Revision, Store, StoreError, snapshot::Snapshot};
+use pooldeck_state::{
+    status::PoolResources,
+    store::{self, Revision, Store, StoreError, snapshot::Snapshot},
+};
 
 use crate::{cache_writer::CacheWriter, state::CaptainState};
 
@@ -89,9 +92,17 @@ impl UsageRecorder {
         let usage = Utilization::of_fleet(fleet, observed, now);
         self.record(&UsageScope::Fleet, usage, TOTALS_INTERVAL, cache, now);
         for pool in fleet.pools.values() {
-            let scope = UsageScope::Pool(pool.name.clone());
-            let usage = Utilization::of_pool(pool, observed, now);
-            self.record(&scope, usage, TOTALS_INTERVAL, cache, now);
+            let cluster = snapshot.current_cluster(&pool.name, now);
+            let resources = PoolResources::of(snapshot, pool, cluster, now);
+            for (scope, usage) in [
+                (UsageScope::Pool(pool.name.clone()), resources.usage),
+                (
+                    UsageScope::Requests(pool.name.clone()),
+                    resources.requests(),
+                ),
+            ] {
+                self.record(&scope, usage, TOTALS_INTERVAL, cache, now);
+            }
         }
     }
 
@@ -107,7 +118,7 @@ impl UsageRecorder {
             if scope.exists_in(&snapshot.fleet) {
                 return false;
             }
-            if matches!(scope, UsageScope::Pool(_)) {
+            if !matches!(scope, UsageScope::Server(_)) {
                 return true;
             }
             let last_day = recording

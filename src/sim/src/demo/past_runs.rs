@@ -15,8 +15,12 @@ use pooldeck_state::{
     store::{Commit, StoreError, json, record::key},
 };
 
+use super::past_usage;
+use crate::simulator::SimState;
+
 /// Adds runs to `commit` in which a worker left its pool and later rejoined it.
 pub fn record(
+    world: &SimState,
     mut fleet: Fleet,
     mut observed: Observed,
     now: Timestamp,
@@ -25,17 +29,29 @@ pub fn record(
     let mut id = RunId(0);
     // A fast and a slow pair of runs, so that live durations fall between them.
     for (pool, minutes_ago, percent) in [("batch", [8710, 5935], 80), ("web", [1570, 143], 140)] {
+        let workers = fleet
+            .pools
+            .get(pool)
+            .into_iter()
+            .flat_map(|pool| pool.with_role(Role::Worker));
+        let hosts: Vec<_> = workers
+            .filter_map(|(name, _)| world.machines.get(name))
+            .collect();
+        let usage_at = past_usage::usage_by_age(world, hosts);
+
         let Some(plans) = remove_and_add(&mut fleet, &mut observed, pool, now) else {
             continue;
         };
 
         for (plan, minutes) in plans.into_iter().zip(minutes_ago) {
             id.0 += 1;
+            let age = SignedDuration::from_mins(minutes);
             let record = RunRecord {
                 id,
                 plan: Arc::new(plan),
                 by: "simulated operator".into(),
-                accepted: now - SignedDuration::from_mins(minutes),
+                accepted: now - age,
+                load: Some(usage_at(age)),
             };
             commit.writes.insert(key::run(id), Some(json(&record)?));
             for (number, event) in journal(&record, percent).iter().enumerate() {

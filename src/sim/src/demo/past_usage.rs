@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
     Fleet, Role,
     usage::{HistoryRange, Ratio, UsageHistory, UsageScope, Utilization},
 };
-use pooldeck_state::store::usage;
+use pooldeck_state::{
+    status::PoolResources,
+    store::{snapshot::Snapshot, usage},
+};
 
 use super::{
     past_incidents::{POWER_FAILURE, failed_worker},
@@ -64,6 +67,21 @@ fn history<'a>(
     hosts: impl IntoIterator<Item = &'a SimHost>,
     outage: Option<&Range<SignedDuration>>,
 ) -> UsageHistory {
+    let usage_at = usage_by_age(world, hosts);
+    let ages = sample_ages().filter(|(age, _)| outage.is_none_or(|outage| !outage.contains(age)));
+
+    let mut history = UsageHistory::default();
+    for (age, interval) in ages {
+        history.record(world.clock.start() - age, usage_at(age), interval);
+    }
+    history
+}
+
+/// Returns a function that gives the combined usage of `hosts` at an age.
+pub fn usage_by_age<'a>(
+    world: &SimState,
+    hosts: impl IntoIterator<Item = &'a SimHost>,
+) -> impl Fn(SignedDuration) -> Utilization {
     // Sum the capacities by curve and power state, so that no curve is evaluated once per host.
     let mut capacities = BTreeMap::<_, [u64; 3]>::new();
     for host in hosts {
@@ -76,12 +94,7 @@ fn history<'a>(
     }
 
     let now = world.clock.start();
-    let mut history = UsageHistory::default();
-    for (age, interval) in sample_ages() {
-        if outage.is_some_and(|outage| outage.contains(&age)) {
-            continue;
-        }
-
+    move |age| {
         // A host that is off now was running until `OUTAGE_AGE` ago.
         let up = capacities
             .iter()
@@ -96,9 +109,27 @@ fn history<'a>(
                 disk: ratio(disk, curve.disk() * (1.0 - age.as_secs_f64() / 1e7)),
             }
         });
-        history.record(now - age, usage.sum(), interval);
+        usage.sum()
     }
-    history
+}
+
+/// Returns the cache entries of each pool's requests, which have always been what they are now.
+pub fn request_entries(snapshot: &Snapshot, now: Timestamp) -> BTreeMap<String, Option<String>> {
+    let mut entries = BTreeMap::new();
+    for (name, pool) in &snapshot.fleet.pools {
+        let cluster = snapshot.observed.pools.get(name);
+        let requests = PoolResources::of(snapshot, pool, cluster, now).requests();
+
+        let mut history = UsageHistory::default();
+        for (age, interval) in sample_ages() {
+            history.record(now - age, requests, interval);
+        }
+        entries.extend(usage::entries(
+            &UsageScope::Requests(name.clone()),
+            &history,
+        ));
+    }
+    entries
 }
 
 /// Returns each sample's age and interval, oldest first: one for every point of every range.

@@ -74,10 +74,12 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
         .writes
         .insert(key::INVENTORY.to_owned(), Some(json(&inventory)?));
     past_incidents::record(&fleet, now, &mut commit)?;
-    past_runs::record(fleet, observed, now, &mut commit)?;
+    site.sim
+        .with(|world| past_runs::record(world, fleet, observed, now, &mut commit))?;
 
     store.write_cache(&cache)?;
-    store.commit(&commit)
+    store.commit(&commit)?;
+    store.write_cache(&past_usage::request_entries(&Snapshot::read(store)?, now))
 }
 
 /// Adds each server's status to `observed` and `cache`, and pins new machine IDs in `commit`.

@@ -152,7 +152,7 @@ pub(super) fn pause(context: &Context<'_>, id: RunId, after: PauseAfter) -> Prep
         EventKind::PauseRequested { by }
     } else {
         preview.explain("Steps in progress finish, and no new ones start.");
-        let reason = "requested by the operator".to_owned();
+        let reason = crate::run::REQUESTED_PAUSE.to_owned();
         EventKind::Paused { by, reason }
     };
 

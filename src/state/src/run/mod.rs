@@ -113,7 +113,7 @@ use pooldeck_planner::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::pause::is_same_member;
+pub(crate) use self::pause::{REQUESTED_PAUSE, is_same_member};
 pub use self::{
     drain::{BlockedDrain, DrainReport},
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
@@ -139,6 +139,9 @@ pub struct RunRecord {
     /// The operator who confirmed the plan, as `user@host`.
     pub by: pooldeck_model::Actor,
     pub accepted: Timestamp,
+    /// The usage of the pool when the plan was accepted. Older charts are too coarse to show it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<pooldeck_model::usage::Utilization>,
 }
 
 /// One execution of a plan, rebuilt by replaying its events.

@@ -17,6 +17,9 @@ use super::{AUTOMATIC, Direction, EventKind, RollbackCause, Run, StepProgress, S
 /// How long an automatic run waits for an operator or a server before it is cancelled.
 const MAX_AUTOMATIC_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
+/// The reason that is recorded when an operator pauses a run. It follows `paused by NAME: `.
+pub(crate) const REQUESTED_PAUSE: &str = "no new step starts until the run is resumed";
+
 /// Why, and since when, a run starts no new steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pause {
@@ -146,7 +149,7 @@ impl Run {
         }
         Some(EventKind::Paused {
             by: by.clone(),
-            reason: "requested by the operator".to_owned(),
+            reason: REQUESTED_PAUSE.to_owned(),
         })
     }
 

@@ -1,7 +1,10 @@
 //! Formatting of times, amounts and text for display.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
-pub use pooldeck_model::text::plural::{count, count_formatted};
+pub use pooldeck_model::text::{
+    amount::amount,
+    plural::{count, count_formatted},
+};
 
 /// Formats an age coarsely, so that a live screen rarely changes: `<10s`, `40s`, `4m`, `3h`, `12d`.
 pub fn age(duration: SignedDuration) -> String {
@@ -58,16 +61,6 @@ pub fn moment(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
     then.strftime(form).to_string()
 }
 
-/// Formats `value / unit`, with one decimal place for fractions below ten.
-pub fn amount(value: u64, unit: u64) -> String {
-    let tenths = value.saturating_mul(10).saturating_add(unit / 2) / unit;
-    if tenths >= 100 || value.is_multiple_of(unit) {
-        ((value + unit / 2) / unit).to_string()
-    } else {
-        format!("{}.{}", tenths / 10, tenths % 10)
-    }
-}
-
 /// Joins as many `items` as fit in `width`, at least one, and counts the rest of `all`:
 /// `s01 in use, s02 foreign and 3 more`.
 pub fn listed(items: &[String], all: usize, width: usize) -> String {
@@ -118,22 +111,4 @@ pub fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|c| c.to_ascii_uppercase());
     first.into_iter().chain(letters).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn small_amounts_have_one_decimal() {
-        for (value, text) in [
-            (0, "0"),
-            (300, "0.3"),
-            (9_949, "9.9"),
-            (10_600, "11"),
-            (96_000, "96"),
-        ] {
-            assert_eq!(amount(value, 1000), text);
-        }
-    }
 }

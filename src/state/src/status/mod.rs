@@ -29,6 +29,7 @@ mod pools;
 pub mod power;
 pub mod progress;
 pub mod resilience;
+mod resources;
 pub mod review;
 pub mod runbook;
 mod runs;
@@ -62,8 +63,9 @@ pub use self::{
     certificates::{CertificateExpiry, certificate_expiries},
     health::Health,
     onboarding::{OnboardingRow, Readiness, onboarding_rows},
-    pools::{PoolActivity, PoolRow, PoolState, ResourceTotals, Total},
-    runs::{run_activity, run_health},
+    pools::{PoolActivity, PoolRow, PoolState},
+    resources::{PoolResources, ResourceTotals, Total},
+    runs::{run_activity, run_health, run_state},
     servers::{ServerCondition, ServerRow, is_recent},
     timeline::outcome_health,
 };
@@ -104,6 +106,7 @@ pub struct FleetStatus {
     pub usage: Utilization,
     /// Oldest observation of any enabled server or pool, ignoring those never observed.
     pub oldest: Option<Timestamp>,
+    /// All spare servers.
     pub spare: SpareTotals,
     /// Step durations of past runs, used for estimates.
     pub step_times: StepTimings,
@@ -114,6 +117,17 @@ pub struct FleetStatus {
 pub struct SpareTotals {
     pub count: usize,
     pub capacity: Capacity,
+}
+
+impl SpareTotals {
+    /// Sums the spare servers among `rows`.
+    pub fn of<'a>(rows: impl IntoIterator<Item = &'a ServerRow>) -> Self {
+        let spares: Vec<_> = rows.into_iter().filter(|row| row.is_spare()).collect();
+        Self {
+            count: spares.len(),
+            capacity: spares.iter().filter_map(|row| row.capacity).sum(),
+        }
+    }
 }
 
 /// The result of [`FleetStatus::alert_counts`].
@@ -149,16 +163,6 @@ impl FleetStatus {
             .count();
         let oldest = oldest_observation(&snapshot);
 
-        let spares: Vec<Capacity> = servers
-            .iter()
-            .filter(|row| row.is_spare())
-            .map(|row| row.capacity.unwrap_or_default())
-            .collect();
-        let spare = SpareTotals {
-            count: spares.len(),
-            capacity: spares.into_iter().sum(),
-        };
-
         let longest_name = servers.iter().map(|row| row.name.as_str().len()).max();
         let name_width = u16::try_from(longest_name.unwrap_or(0))
             .unwrap_or(MAX_NAME_WIDTH)
@@ -178,6 +182,7 @@ impl FleetStatus {
                 .max()
                 .unwrap_or(0),
             has_gpus: servers.iter().any(|row| row.gpus().is_some()),
+            spare: SpareTotals::of(&servers),
             snapshot,
             pools,
             servers,
@@ -187,7 +192,6 @@ impl FleetStatus {
             name_width,
             enabled,
             oldest,
-            spare,
             step_times,
         }
     }
@@ -309,10 +313,9 @@ impl FleetStatus {
         explained.into_iter().chain(&pool.faults).chain(others)
     }
 
-    /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.
+    /// See [`Snapshot::current_cluster`].
     pub fn cluster(&self, pool: &PoolName, now: Timestamp) -> Option<&ClusterStatus> {
-        let cluster = self.snapshot.observed.pools.get(pool)?;
-        (cluster.error.is_none() && is_recent(cluster.last_seen?, now)).then_some(cluster)
+        self.snapshot.current_cluster(pool, now)
     }
 
     /// Returns a member's Node, under the same conditions as [`Self::cluster`].
@@ -349,6 +352,14 @@ impl FleetStatus {
 
     pub fn spares(&self) -> impl Iterator<Item = &ServerRow> {
         self.servers.iter().filter(|row| row.is_spare())
+    }
+
+    /// Returns the totals of the spares without GPUs, and of those with GPUs. A request for cores or
+    /// memory gets only the first kind.
+    pub fn spares_by_kind(&self) -> [SpareTotals; 2] {
+        [false, true].map(|has_gpus| {
+            SpareTotals::of(self.spares().filter(|row| row.gpus().is_some() == has_gpus))
+        })
     }
 
     /// Returns whether any server has a GPU.
@@ -398,6 +409,14 @@ impl FleetStatus {
                 .or_default() += 1;
         }
         zones
+    }
+}
+
+impl Snapshot {
+    /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.
+    pub fn current_cluster(&self, pool: &PoolName, now: Timestamp) -> Option<&ClusterStatus> {
+        let cluster = self.observed.pools.get(pool)?;
+        (cluster.error.is_none() && is_recent(cluster.last_seen?, now)).then_some(cluster)
     }
 }
 

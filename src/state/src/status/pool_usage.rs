@@ -210,8 +210,7 @@ pub fn amount_text(metric: Metric, value: Option<u64>) -> String {
         Some(value @ 1..) if value < unit * 99 / 100 => {
             format!("0.{:02}", ((value * 100 + unit / 2) / unit).max(1))
         }
-        // A volume claim can be large enough to overflow the rounding.
-        Some(value) => format::amount(value.min(u64::MAX - unit), unit),
+        Some(value) => format::amount(value, unit),
     }
 }
 

@@ -4,64 +4,26 @@ use std::{collections::BTreeSet, fmt};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role, ServerName,
+    BackupStatus, ClusterStatus, Pool, PoolName, Role, ServerName,
     cluster::etcd::EtcdStatus,
     health::{Fault, FaultKind, PoolHealth},
     pool::release,
-    usage::{Ratio, Resource, Utilization},
+    usage::{Resource, Utilization},
 };
 use pooldeck_planner::ops::Request;
 use semver::Version;
 use strum::IntoEnumIterator;
 
 use super::{
-    Health, ServerCondition, ServerRow, downtime, resilience::Resilience, servers::is_recent,
+    Health, ServerCondition, ServerRow, downtime,
+    resilience::Resilience,
+    resources::{PoolResources, ResourceTotals},
+    servers::is_recent,
 };
 use crate::{
     run::{Run, RunActivity},
     store::snapshot::Snapshot,
 };
-
-/// A resource sum over servers, some of which may not have reported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Total {
-    /// Millicores or bytes.
-    pub value: u64,
-    /// At least one server is missing from the sum, so `value` is a lower bound.
-    pub partial: bool,
-}
-
-impl Total {
-    /// Returns the amount in use.
-    pub const fn used(ratio: Ratio) -> Self {
-        Self {
-            value: ratio.used,
-            partial: ratio.partial,
-        }
-    }
-}
-
-/// CPU (millicores), memory (bytes) or GPU totals of the nodes that run workloads. `None` means unknown.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ResourceTotals {
-    /// Sum of pod requests.
-    pub requested: Option<Total>,
-    /// Allocatable resources of nodes that are Ready, uncordoned and not under pressure.
-    pub allocatable: Option<Total>,
-    /// Hardware capacity.
-    pub capacity: Option<Total>,
-}
-
-impl ResourceTotals {
-    /// Returns the requested share of the capacity, if both are known.
-    pub fn requested_ratio(&self) -> Option<Ratio> {
-        let requested = self.requested?;
-        Some(Ratio {
-            partial: requested.partial,
-            ..Ratio::new(requested.value, self.capacity?.value)?
-        })
-    }
-}
 
 /// The observed state of a pool. `Display` gives its table label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumIter)]
@@ -94,10 +56,11 @@ pub struct PoolActivity {
 }
 
 impl PoolActivity {
-    fn of(run: &Run) -> Self {
+    fn of(snapshot: &Snapshot, run: &Run) -> Self {
         let plan = run.plan();
         let summary = &plan.summary;
         let label = match run.activity() {
+            _ if snapshot.stop_of(run).is_some() => "on hold",
             RunActivity::DrainBlocked(_) => "blocked",
             RunActivity::Paused(_) if run.has_active_step() => "pausing",
             RunActivity::Paused(_) => "paused",
@@ -111,7 +74,7 @@ impl PoolActivity {
             },
         };
 
-        let health = super::run_health(run);
+        let health = super::run_health(snapshot, run);
         Self { label, health }
     }
 }
@@ -198,14 +161,20 @@ impl PoolRow {
         }
     }
 
-    /// Returns the workers' millicores or bytes of memory, including workers that report no usage.
-    pub fn capacity(&self, resource: Resource) -> Option<u64> {
-        let total = match resource {
-            Resource::Cpu => self.cpus.capacity,
-            Resource::Memory => self.memory.capacity,
-            Resource::Disk => None,
-        };
-        total.map(|total| total.value)
+    /// Returns the activity if it is the most important thing to say about the pool, which is so unless
+    /// the pool has a problem.
+    pub fn leading_activity(&self) -> Option<PoolActivity> {
+        self.activity
+            .filter(|_| matches!(self.state, PoolState::Ok | PoolState::Changing))
+    }
+
+    /// Returns the totals of CPU or memory. Those of the disks are unknown.
+    pub fn totals(&self, resource: Resource) -> ResourceTotals {
+        match resource {
+            Resource::Cpu => self.cpus,
+            Resource::Memory => self.memory,
+            Resource::Disk => ResourceTotals::default(),
+        }
     }
 
     /// Returns `v1.37.3`, or `v1.36.8, v1.37.3` during an upgrade.
@@ -335,13 +304,18 @@ impl PoolRow {
         };
 
         let etcd = health.etcd().ok().flatten();
-        let PoolResources { cpus, memory, gpus } = PoolResources::of(pool, recent, &members);
+        let PoolResources {
+            usage,
+            cpus,
+            memory,
+            gpus,
+        } = PoolResources::of(snapshot, pool, recent, now);
         Self {
             name: pool.name.clone(),
             env: pool.env.clone(),
             health: state.health(),
             state,
-            activity: run.map(PoolActivity::of),
+            activity: run.map(|run| PoolActivity::of(snapshot, run)),
             faults,
             etcd: etcd.cloned(),
             resilience: reachable
@@ -352,7 +326,7 @@ impl PoolRow {
             control_planes: pool.with_role(Role::ControlPlane).count(),
             workers_ready: reachable.map(|cluster| count_ready(pool, cluster, Role::Worker)),
             workers: pool.with_role(Role::Worker).count(),
-            usage: Utilization::of_pool(pool, &snapshot.observed, now),
+            usage,
             cpus,
             memory,
             gpus,
@@ -453,71 +427,4 @@ fn pool_state(
 /// Returns `false` for a member that has yet to join in `run`, or has left. It runs no workloads.
 fn is_in_cluster(run: &Run, name: &ServerName) -> bool {
     !run.has_left(name) && (run.has_joined(name) || !run.plan().policy.joining.contains(name))
-}
-
-/// The totals of the nodes that run a pool's workloads.
-struct PoolResources {
-    cpus: ResourceTotals,
-    memory: ResourceTotals,
-    gpus: Option<ResourceTotals>,
-}
-
-impl PoolResources {
-    /// Sums the resources of the nodes. Without a `cluster`, only the hardware capacity is known.
-    fn of(pool: &Pool, cluster: Option<&ClusterStatus>, members: &[&ServerRow]) -> Self {
-        let hardware = pool.capacity();
-        let mut cpus = capacity_only(u64::from(hardware.cores) * 1000);
-        let mut memory = capacity_only(hardware.memory.0);
-        let mut gpus = (hardware.gpus > 0).then(|| capacity_only(hardware.gpus.into()));
-
-        let workers: Vec<_> = members
-            .iter()
-            .filter(|row| row.role.is_some_and(|role| pool.runs_workloads(role)))
-            .collect();
-        if let Some(cluster) = cluster
-            && !workers.is_empty()
-        {
-            // A member without a Node counts as zero.
-            let mut nodes: Vec<_> = workers
-                .iter()
-                .filter_map(|row| cluster.nodes.get(row.name.as_str()))
-                .collect();
-            cpus.requested = Some(sum(&nodes, |node| node.requested_millicores));
-            memory.requested = Some(sum(&nodes, |node| node.requested_memory.0));
-            if let Some(gpus) = &mut gpus {
-                gpus.requested = Some(sum(&nodes, |node| cluster.requested_gpus(node)));
-            }
-
-            nodes.retain(|node| node.is_schedulable());
-            cpus.allocatable = Some(sum(&nodes, |node| node.allocatable_millicores));
-            memory.allocatable = Some(sum(&nodes, |node| node.allocatable_memory.0));
-            if let Some(gpus) = &mut gpus {
-                gpus.allocatable = Some(sum(&nodes, NodeStatus::allocatable_gpus));
-            }
-        }
-
-        Self { cpus, memory, gpus }
-    }
-}
-
-/// Returns totals with only the hardware capacity, which is unknown if `value` is zero.
-fn capacity_only(value: u64) -> ResourceTotals {
-    ResourceTotals {
-        capacity: (value > 0).then_some(Total {
-            value,
-            partial: false,
-        }),
-        ..ResourceTotals::default()
-    }
-}
-
-fn sum(nodes: &[&NodeStatus], amount: impl Fn(&NodeStatus) -> u64) -> Total {
-    Total {
-        value: nodes
-            .iter()
-            .copied()
-            .map(amount)
-            .fold(0, u64::saturating_add),
-        partial: false,
-    }
 }

@@ -65,13 +65,8 @@ impl Change {
     pub fn memory(Bytes(before): Bytes, Bytes(after): Bytes) -> Self {
         const GIB: u64 = 1 << 30;
 
-        // Round to tenths of a GiB, or to whole GiB from 10 GiB on. This happens before the
-        // subtraction, so that the three figures add up.
-        let step = if before.max(after) < 10 * GIB { 1 } else { 10 };
-        let [before, after] = [before, after]
-            .map(|bytes| bytes.saturating_mul(10 / step).saturating_add(GIB / 2) / GIB * step);
-
-        let gib = |tenths| format::amount(tenths, 10);
+        // The difference is rounded by itself, so that a server has the same size in every pool.
+        let gib = |bytes| format::amount(bytes, GIB);
         Self {
             label: "Memory",
             before: gib(before),

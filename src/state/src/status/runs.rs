@@ -35,9 +35,12 @@ pub(super) const fn is_active(state: &StepState) -> bool {
 }
 
 /// Returns the health of an open or finished run.
-pub fn run_health(run: &Run) -> Health {
+pub fn run_health(snapshot: &Snapshot, run: &Run) -> Health {
     if let Some(outcome) = &run.outcome {
         return outcome_health(outcome);
+    }
+    if snapshot.stop_of(run).is_some() {
+        return Health::Maintenance;
     }
 
     match run.activity() {
@@ -46,6 +49,15 @@ pub fn run_health(run: &Run) -> Health {
         RunActivity::RollingBack | RunActivity::Finishing | RunActivity::Running => {
             Health::Changing
         }
+    }
+}
+
+/// Returns the state of an open or finished run in a word or two, such as `running` or `stopped`.
+pub fn run_state(snapshot: &Snapshot, run: &Run) -> &'static str {
+    if run.is_open() && snapshot.stop_of(run).is_some() {
+        "stopped"
+    } else {
+        super::events::state(run)
     }
 }
 

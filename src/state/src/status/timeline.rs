@@ -379,7 +379,21 @@ fn run_entries(run: &Run) -> Vec<TimelineEntry> {
         let health = Some(outcome_health(outcome));
         add(run.last_event_at, "captain".to_owned(), &result, health);
     }
+
+    entries[0].description.extend(load_before_resize(run));
     entries
+}
+
+/// Returns ` at 46% CPU and 42% memory` for a run that adds or removes servers, if both are known.
+fn load_before_resize(run: &Run) -> Option<String> {
+    let summary = &run.plan().summary;
+    if summary.before == summary.after {
+        return None;
+    }
+
+    let load = run.record.load?;
+    let (cpu, memory) = (load.cpu?.percent(), load.memory?.percent());
+    Some(format!(" at {cpu}% CPU and {memory}% memory"))
 }
 
 pub const fn outcome_health(outcome: &Outcome) -> Health {

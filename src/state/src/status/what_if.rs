@@ -813,11 +813,7 @@ impl ZoneCapacity {
             zones.push(Self {
                 zone: zone.clone(),
                 servers: rows.len(),
-                spare: rows
-                    .iter()
-                    .filter(|row| row.is_spare())
-                    .filter_map(|row| row.capacity)
-                    .sum(),
+                spare: super::SpareTotals::of(rows).capacity,
                 unrequested: parts.map(|parts| sum(parts.into_iter())),
             });
         }

@@ -283,6 +283,17 @@ pub struct EmergencyStop {
     pub all: bool,
 }
 
+impl EmergencyStop {
+    /// Says what the stop prevents, for the banners that announce it.
+    pub const fn effect(&self) -> &'static str {
+        if self.all {
+            "all runs are halted"
+        } else {
+            "no new run starts"
+        }
+    }
+}
+
 /// Marks a store that was rebuilt by `pooldeck recover`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryRecord {

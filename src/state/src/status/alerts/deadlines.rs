@@ -35,7 +35,10 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> Vec<Alert> {
         };
 
         let target = deadline.pool.map_or(AlertTarget::Fleet, AlertTarget::Pool);
-        let alert = Alert::new(target, kind, deadline.message, deadline.hint).with_health(health);
+        let alert = Alert {
+            is_advice: kind == AlertKind::EndOfLife,
+            ..Alert::new(target, kind, deadline.message, deadline.hint).with_health(health)
+        };
         if alerts.iter().all(|earlier| earlier.id != alert.id) {
             alerts.push(alert);
         }

@@ -25,10 +25,10 @@ const MAX_WAL_BYTES: u64 = 64 * MB;
 pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     let mut alerts = Vec::new();
     if let Some(stop) = &snapshot.stop {
-        let message = format!("stopped by {}, no new work starts", stop.by);
+        let message = format!("stopped by {}: {}", stop.by, stop.effect());
         let hint = hint!("clear it with {}", suggest!("resume"));
         let alert = Alert::new(Fleet, AlertKind::Stopped, message, hint);
-        alerts.push(alert.with_health(Health::Maintenance));
+        alerts.push(alert.with_health(Health::Maintenance).since(Some(stop.at)));
     }
 
     // An invalid inventory puts auto-heal on hold, which is critical if a pool relies on it.

@@ -246,6 +246,8 @@ pub struct Alert {
     pub message: String,
     /// The condition in two or three words, for a kind that covers several.
     pub headline: Option<&'static str>,
+    /// Whether the alert only recommends a better setup. Nothing has failed, and it can last for months.
+    pub is_advice: bool,
     /// The operator's next action.
     pub hint: Hint,
     pub since: Option<Timestamp>,
@@ -270,6 +272,7 @@ impl Alert {
             subject,
             message: message.into(),
             headline: None,
+            is_advice: false,
             hint: hint.into(),
             since: None,
             acknowledged: None,
@@ -285,6 +288,14 @@ impl Alert {
     pub fn with_headline(self, headline: &'static str) -> Self {
         Self {
             headline: Some(headline),
+            ..self
+        }
+    }
+
+    #[must_use]
+    pub fn advice(self) -> Self {
+        Self {
+            is_advice: true,
             ..self
         }
     }
@@ -365,15 +376,10 @@ pub(super) fn detect(
     }
 
     alerts.sort_by_cached_key(|alert| {
-        // These are less urgent than anything that is already broken.
-        let can_wait = matches!(
-            alert.kind,
-            AlertKind::Backup | AlertKind::EndOfLife | AlertKind::ZoneRisk
-        );
         (
             alert.acknowledged.is_some(),
             Reverse(alert.health),
-            can_wait,
+            alert.is_advice,
             alert.target.clone(),
         )
     });

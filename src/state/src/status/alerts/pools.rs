@@ -130,19 +130,25 @@ fn backup_problem(
             pool.name
         );
         let alert = alert(pool, AlertKind::Backup, message, hint!("run {}", schedule));
-        return Some(alert.with_headline("backup due"));
+        return Some(alert.advice());
     };
 
     // New settings prove nothing, so the alert that prompted them lasts until a backup is stored.
-    let (headline, state) = if backups::has_failed(snapshot, pool) {
-        ("backup failed", "the last backup failed".to_owned())
+    let has_failed = backups::has_failed(snapshot, pool);
+    let state = if has_failed {
+        "the last backup failed".to_owned()
     } else {
-        ("backup due", backup_overdue(&row.backup, now)?)
+        backup_overdue(&row.backup, now)?
     };
     let destination = &settings.target.destination;
     let message = format!("{state}; waiting for the first backup to {destination}");
     let hint = "wait for that backup; this alert clears when it succeeds";
-    Some(alert(pool, AlertKind::Backup, message, hint).with_headline(headline))
+    let alert = alert(pool, AlertKind::Backup, message, hint);
+    Some(if has_failed {
+        alert.with_headline("backup failed")
+    } else {
+        alert.advice()
+    })
 }
 
 fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
@@ -317,9 +323,8 @@ fn memory_overuse(
         return None;
     }
 
-    let used = Bytes(used).as_gib();
-    let requested = Bytes(requested).as_gib();
-    let message = format!("{used:.0} GiB of memory in use, only {requested:.0} GiB requested");
+    let (used, requested) = (Bytes(used), Bytes(requested));
+    let message = format!("{used} of memory in use, only {requested} requested");
     let hint = "add a server, or raise the pods' memory requests";
     Some(alert(pool, AlertKind::MemoryOveruse, message, hint))
 }

@@ -68,7 +68,7 @@ fn assess(fleet: &Fleet, pool: &Pool) -> Option<Alert> {
     };
 
     let target = AlertTarget::Pool(pool.name.clone());
-    Some(Alert::new(target, AlertKind::ZoneRisk, message, hint))
+    Some(Alert::new(target, AlertKind::ZoneRisk, message, hint).advice())
 }
 
 /// Suggests three control planes. Even in too few zones, they survive the loss of a server.
