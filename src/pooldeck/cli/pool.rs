@@ -9,7 +9,7 @@ use pooldeck_model::{
 use pooldeck_planner::ops::Request;
 use pooldeck_state::{
     status::{
-        FleetStatus, PoolRow, PoolState, ResourceTotals, Total, automation, details,
+        FleetStatus, PoolRow, PoolState, ResourceTotals, SpareTotals, Total, automation, details,
         format::{amount, exact_age, sentence},
         upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
         what_if::worst_worker_failure,
@@ -158,7 +158,7 @@ fn list(ctx: &mut CliContext<'_>, states: &StateFilter) -> CliResult {
 
     let mut rows: Vec<_> = rows.into_iter().map(pool_cells).collect();
     if states.matches("spare") {
-        rows.push(spare_cells(&status));
+        rows.extend(spare_rows(&status));
     }
     ctx.print_all(table(heading(&status, ctx.flags.verbose), &rows))
 }
@@ -166,7 +166,7 @@ fn list(ctx: &mut CliContext<'_>, states: &StateFilter) -> CliResult {
 /// Renders all pools and the spares.
 pub fn summary_table(status: &FleetStatus) -> Vec<String> {
     let pools = sorted(status).into_iter().map(pool_cells);
-    let rows: Vec<_> = pools.chain([spare_cells(status)]).collect();
+    let rows: Vec<_> = pools.chain(spare_rows(status)).collect();
     table(heading(status, false), &rows)
 }
 
@@ -277,22 +277,29 @@ fn pool_cells(row: &PoolRow) -> [String; COLUMNS] {
     ]
 }
 
-/// Returns the row that sums up the spare servers.
-fn spare_cells(status: &FleetStatus) -> [String; COLUMNS] {
-    let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
-    let capacity = status.capacity(&spares);
-    let servers = count(spares.len(), "server");
+/// Returns a row that sums up the spare servers, and another for those with GPUs if there are any.
+fn spare_rows(status: &FleetStatus) -> Vec<[String; COLUMNS]> {
+    let [general, with_gpus] = status.spares_by_kind();
+    let mut rows = vec![spare_cells("spare", general, status.unknown_count())];
+    if with_gpus.count > 0 {
+        rows.push(spare_cells("spare-gpu", with_gpus, 0));
+    }
+    rows
+}
+
+fn spare_cells(name: &str, spares: SpareTotals, unknown: usize) -> [String; COLUMNS] {
+    let capacity = spares.capacity;
+    let servers = count(spares.count, "server");
 
     // Servers in an unknown state may be spare too, which makes the sums lower bounds.
-    let unknown = status.unknown_count();
     let sum = |value: String| match unknown {
         0 => value,
-        _ if spares.is_empty() => String::new(),
+        _ if spares.count == 0 => String::new(),
         _ => format!("≥{value}"),
     };
 
     std::array::from_fn(|column| match column {
-        NAME_COLUMN => "spare".to_owned(),
+        NAME_COLUMN => name.to_owned(),
         STATE_COLUMN if unknown > 0 => format!("{servers}, {unknown} unknown"),
         STATE_COLUMN => servers.clone(),
         CORES_COLUMN => sum(capacity.cores.to_string()),
@@ -313,11 +320,19 @@ struct ResourceCells {
 impl ResourceCells {
     fn new(usage: Option<Ratio>, totals: &ResourceTotals, unit: u64) -> Self {
         let cell = |total: Option<Total>| or_dash(total.map(|total| format_total(total, unit)));
+        let capacity = match totals.planned {
+            Some(planned) => format!(
+                "{}→{}",
+                amount(totals.current(), unit),
+                amount(planned, unit)
+            ),
+            None => cell(totals.capacity),
+        };
         Self {
             used: cell(usage.map(Total::used)),
             requested: cell(totals.requested),
             allocatable: cell(totals.allocatable),
-            capacity: cell(totals.capacity),
+            capacity,
         }
     }
 }

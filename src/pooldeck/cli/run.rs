@@ -10,6 +10,7 @@ use pooldeck_state::{
         events,
         format::{elapsed, exact_age},
         progress::RunProgress,
+        run_state,
         shown_errors::ShownErrors,
         workloads::WorkloadTable,
     },
@@ -55,21 +56,12 @@ fn list(ctx: &mut CliContext<'_>, pool: Option<&PoolName>, states: &StateFilter)
 
     let runs = snapshot.runs.values().rev().filter(|run| {
         (pool.is_none() || run.plan().request.pool() == pool)
-            && states.matches(state(&snapshot, run))
+            && states.matches(run_state(&snapshot, run))
     });
     if ctx.flags.json {
         return ctx.print_json(&RunListJson::new(&snapshot, runs));
     }
     ctx.print_all(run_table(&snapshot, runs, ctx.now()))
-}
-
-/// Returns the text of the STATE column.
-fn state(snapshot: &Snapshot, run: &Run) -> &'static str {
-    if run.is_open() && snapshot.stop_of(run).is_some() {
-        "stopped"
-    } else {
-        events::state(run)
-    }
 }
 
 pub fn run_table<'r>(
@@ -106,7 +98,7 @@ fn run_cells(snapshot: &Snapshot, run: &Run, now: Timestamp) -> [String; 7] {
     [
         run.id().to_string(),
         run.plan().summary.title.clone(),
-        state(snapshot, run).to_owned(),
+        run_state(snapshot, run).to_owned(),
         steps,
         elapsed(end.duration_since(run.record.accepted)),
         exact_age(run.record.accepted, now),

@@ -49,19 +49,25 @@ fn print(ctx: &mut CliContext<'_>, status: &FleetStatus) -> CliResult {
         Some(captain) => captain.holder.clone(),
         None => "not running".to_owned(),
     };
-    let mut lines = vec![
+
+    let mut lines = Vec::new();
+    if let Some(stop) = &snapshot.stop {
+        lines.extend([
+            format!("EMERGENCY STOP: {}", stop.effect()),
+            format!(
+                "Set by {} at {}; clear it with `pooldeck resume`.",
+                stop.by,
+                local_time(stop.at)
+            ),
+            String::new(),
+        ]);
+    }
+    lines.extend([
         format!("Fleet {}", snapshot.fleet.label()),
         field("Captain", captain),
-    ];
-    if let Some(stop) = &snapshot.stop {
-        let by = &stop.by;
-        let at = local_time(stop.at);
-        lines.push(field(
-            "Stopped",
-            format!("by {by} at {at}; clear it with `pooldeck resume`"),
-        ));
-    }
-    lines.extend([field("Servers", describe_servers(status)), String::new()]);
+        field("Servers", describe_servers(status)),
+        String::new(),
+    ]);
     lines.extend(pool::summary_table(status));
 
     let table = run::run_table(snapshot, status.open_runs(), now);

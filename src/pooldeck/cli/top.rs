@@ -111,7 +111,7 @@ fn resource_cells(
 fn current(status: &FleetStatus, scope: &UsageScope) -> CliResult<Utilization> {
     match scope {
         UsageScope::Fleet => Ok(status.usage),
-        UsageScope::Pool(name) => status
+        UsageScope::Pool(name) | UsageScope::Requests(name) => status
             .pool(name)
             .map(|row| row.usage)
             .ok_or_else(|| CliError::not_found("pool", name)),
