@@ -11,13 +11,10 @@ use pooldeck_model::{
 use pooldeck_state::{
     run::Run,
     status::{
-        Alert, FleetStatus, Health, PoolRow,
-        fleet_map::{FleetMap, MapServer},
-        format,
-        progress::RunProgress,
-        run_activity, run_health,
+        Alert, AlertKind, FleetStatus, Health, PoolRow, ResourceTotals, fleet_map::FleetMap,
+        format, progress::RunProgress, run_activity, run_health,
     },
-    store::heartbeat::CaptainStatus,
+    store::{heartbeat::CaptainStatus, record::EmergencyStop},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,12 +22,13 @@ use serde::{Deserialize, Serialize};
 use super::redact::Redactor;
 
 /// Incremented on every incompatible change.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 /// Size limit for readers.
 pub const MAX_VIEW_BYTES: usize = 1 << 20;
 /// Limit on alerts and, separately, on runs.
 const MAX_ITEMS: usize = 40;
 const MAX_MAP_SERVERS: usize = 1000;
+const MAX_MAP_ZONES: usize = 100;
 /// The trends of a pool cost one store query and about 1 kB.
 const MAX_POOLS_WITH_TRENDS: usize = 200;
 /// Interval at which the cluster watcher polls an idle API server.
@@ -46,12 +44,14 @@ pub struct WallView {
     pub title: Option<String>,
     /// `None` if no captain has ever run.
     pub captain: Option<WallCaptain>,
+    /// Set during an emergency stop.
+    pub stop: Option<EmergencyStop>,
     /// Number of enabled servers.
     pub servers: usize,
     pub spare: usize,
     pub cpu: WallUsage,
     pub memory: WallUsage,
-    /// Above 1,000 servers, holds only the least healthy of each group of neighbours.
+    /// Above 1,000 servers, holds only their counts.
     pub map: FleetMap,
     /// Sorted by name, so that a change of health moves no tile.
     pub pools: Vec<WallPool>,
@@ -87,10 +87,11 @@ impl WallView {
             WallPool::new(status, row, usage)
         });
 
+        // The emergency stop has a banner instead.
         let unacknowledged: Vec<_> = status
             .alerts
             .iter()
-            .filter(|alert| alert.acknowledged.is_none())
+            .filter(|alert| alert.acknowledged.is_none() && alert.kind != AlertKind::Stopped)
             .collect();
         let critical = unacknowledged
             .iter()
@@ -109,6 +110,10 @@ impl WallView {
             at: now,
             title,
             captain: status.snapshot.captain.as_ref().map(WallCaptain::new),
+            stop: status.snapshot.stop.as_ref().map(|stop| EmergencyStop {
+                by: operator_name(&stop.by),
+                ..*stop
+            }),
             servers: status.enabled,
             spare: status.spare.count,
             cpu,
@@ -151,30 +156,38 @@ impl WallView {
     }
 }
 
-/// Returns the fleet map with redacted names and at most [`MAX_MAP_SERVERS`] servers.
+/// Returns the fleet map with redacted names and a bounded size.
 fn public_map(status: &FleetStatus, redactor: &Redactor<'_>) -> FleetMap {
     let mut map = FleetMap::new(status);
-    let zones = std::mem::take(&mut map.zones);
-    let servers: Vec<_> = zones
-        .iter()
-        .flat_map(|(zone, servers)| servers.iter().map(move |server| (zone, server)))
-        .collect();
+    map.counts = map.merged_counts(MAX_MAP_ZONES);
+    for counts in &mut map.counts {
+        counts.first_zone = redactor.redact(&counts.first_zone);
+        counts.last_zone = redactor.redact(&counts.last_zone);
+    }
 
-    // In a large fleet, the least healthy server represents each group of neighbours. The states
-    // up to `Unavailable`, such as maintenance, are not failures and rank equally.
-    let groups = servers.chunks(servers.len().div_ceil(MAX_MAP_SERVERS).max(1));
-    let worst = groups.filter_map(|group| {
-        group
-            .iter()
-            .max_by_key(|(_, server)| server.health.max(Health::Unavailable))
-    });
-
-    for &(zone, server) in worst {
-        let name = redactor.redact(&server.name);
-        let zone = map.zones.entry(redactor.redact(zone)).or_default();
-        zone.push(MapServer { name, ..*server });
+    // No screen has room to name more servers.
+    if map.servers().count() > MAX_MAP_SERVERS {
+        map.zones.clear();
+    }
+    for (zone, mut servers) in std::mem::take(&mut map.zones) {
+        for server in &mut servers {
+            server.name = redactor.redact(&server.name);
+        }
+        map.zones
+            .entry(redactor.redact(&zone))
+            .or_default()
+            .extend(servers);
     }
     map
+}
+
+/// Drops the client address that follows an operator's name.
+fn operator_name(actor: &str) -> String {
+    actor
+        .split_whitespace()
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// The captain's host and last heartbeat.
@@ -200,11 +213,22 @@ pub struct WallUsage {
     /// A pool's millicores or bytes, which are known even if no worker reports its usage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<u64>,
+    /// The capacity after the pool's open runs, if that differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned: Option<u64>,
     /// Percentages over the last hour, oldest first.
     pub trend: Vec<Option<u8>>,
 }
 
 impl WallUsage {
+    fn with_totals(self, totals: ResourceTotals) -> Self {
+        Self {
+            capacity: totals.capacity.map(|total| total.value),
+            planned: totals.planned,
+            ..self
+        }
+    }
+
     /// Returns the usage of CPU and of memory. Without a `history`, their trends are empty.
     fn cpu_and_memory(
         current: Utilization,
@@ -214,6 +238,7 @@ impl WallUsage {
         [Resource::Cpu, Resource::Memory].map(|resource| Self {
             current: current.get(resource),
             capacity: None,
+            planned: None,
             trend: match history {
                 Some(history) => history.series(resource, HistoryRange::Hour, now),
                 None => Vec::new(),
@@ -228,9 +253,10 @@ pub struct WallPool {
     pub name: String,
     /// Environment tag, such as `prod`.
     pub env: Option<String>,
+    /// That of its open run, unless the pool has a problem.
     pub health: Health,
     pub state: String,
-    /// What its open run is doing, such as `paused`. Omitted if `state` already says that.
+    /// What its open run is doing, such as `paused`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activity: Option<String>,
     pub nodes: usize,
@@ -259,33 +285,25 @@ impl WallPool {
         let interval = status.snapshot.fleet.sample_interval().as_secs();
 
         let ready = row.control_planes_ready.zip(row.workers_ready);
-        let is_changing = row.state == pooldeck_state::status::PoolState::Changing;
-        let activity = if is_changing { None } else { row.activity };
+        let (health, state) = match row.leading_activity() {
+            Some(activity) => (activity.health, activity.label),
+            None => (row.health, row.state.label()),
+        };
 
         Self {
             name: row.name.to_string(),
             env: row.env.clone(),
-            health: row.health,
-            state: if is_changing {
-                row.label()
-            } else {
-                row.state.to_string()
-            },
-            activity: activity.map(|activity| activity.label.to_owned()),
+            health,
+            state: state.to_owned(),
+            activity: row.activity.map(|activity| activity.label.to_owned()),
             nodes: row.control_planes + row.workers,
             nodes_ready: ready.map(|(control_planes, workers)| control_planes + workers),
             last_seen: cluster
                 .and_then(|cluster| cluster.last_seen)
                 .min(last_probe),
             interval_seconds: u32::try_from(interval.max(API_POLL_SECONDS)).unwrap_or(u32::MAX),
-            cpu: WallUsage {
-                capacity: row.capacity(Resource::Cpu),
-                ..cpu
-            },
-            memory: WallUsage {
-                capacity: row.capacity(Resource::Memory),
-                ..memory
-            },
+            cpu: cpu.with_totals(row.cpus),
+            memory: memory.with_totals(row.memory),
             gpus: row.gpus.and_then(|gpus| gpus.requested_ratio()),
         }
     }
@@ -298,6 +316,8 @@ pub struct WallAlert {
     pub subject: String,
     /// The kind of alert in a word or two, such as `down` or `pods pending`.
     pub label: String,
+    /// Standing advice, which gets no headline.
+    pub is_advice: bool,
     pub text: String,
 }
 
@@ -310,6 +330,7 @@ impl WallAlert {
                 Some(headline) => headline.to_owned(),
                 None => redactor.redact(&alert.kind.to_string()).replace('-', " "),
             },
+            is_advice: alert.is_advice && alert.health < Health::Down,
             text: redactor.redact(format::first_line(&alert.message)),
         }
     }
@@ -331,15 +352,15 @@ pub struct WallRun {
 
 impl WallRun {
     fn new(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>, now: Timestamp) -> Self {
-        // Drops the client address that follows the name.
-        let by = run.record.by.to_string();
-        let operator = by.split_whitespace().next();
-
         Self {
-            health: run_health(run),
+            health: run_health(&status.snapshot, run),
             title: redactor.redact(&run.plan().summary.title),
-            by: operator.unwrap_or_default().to_owned(),
-            phase: redactor.redact(&run_activity(&status.snapshot, run)),
+            by: operator_name(&run.record.by.to_string()),
+            phase: match status.snapshot.stop_of(run) {
+                // The banner names the operator, whose account would be redacted here.
+                Some(_) => "stopped".to_owned(),
+                None => redactor.redact(&run_activity(&status.snapshot, run)),
+            },
             percent: RunProgress::new(run, now).percent,
             since: run.record.accepted,
         }

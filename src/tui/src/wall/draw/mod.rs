@@ -1,9 +1,10 @@
-//! Draws the status bar, the outage banner and the effects that apply to the whole screen.
+//! Draws the status bar, the banner and the effects that apply to the whole screen.
 
 mod font;
 mod overview;
 mod tile;
 
+use jiff::Timestamp;
 use pooldeck_state::status::{Health, format};
 use ratatui::{
     Frame,
@@ -25,8 +26,8 @@ use crate::{
     theme::to_ascii,
     too_small,
     widgets::{
-        PANEL_MARGIN, cells, panel, render_lines, render_panel, take_bottom, take_top,
-        text::Paragraphs,
+        PANEL_MARGIN, cells, chart::count_dots, panel, render_lines, render_panel, take_bottom,
+        take_top, text::Paragraphs,
     },
 };
 
@@ -53,9 +54,12 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
     };
     let bar = take(&mut area, 1);
 
+    // Stale data cannot show that a stop is still set, so an outage takes precedence.
     let outage = outage(model);
-    if let Some(outage) = &outage {
-        render_banner(model, outage, &mut area, buf);
+    let is_stale = outage.is_some();
+    let banner = outage.or_else(|| emergency_stop(model));
+    if let Some(banner) = &banner {
+        render_banner(model, banner, &mut area, buf);
     } else if let Some(error) = &model.error {
         render_lines(
             [theme.badge(Health::Degraded, &error.summary()).into()],
@@ -67,10 +71,10 @@ pub fn view(model: &WallModel, frame: &mut Frame) {
     let page = model
         .recent_view()
         .and_then(|view| overview::render(model, view, area, buf));
-    if outage.is_some() {
+    if is_stale {
         fade(theme, area, buf);
     }
-    render_status_bar(model, outage.map(|outage| outage.headline), page, bar, buf);
+    render_status_bar(model, banner.map(|banner| banner.headline), page, bar, buf);
 
     if model.dim && schedule::is_night(model.now, &model.zone) {
         dim_except_failures(theme, buf);
@@ -93,15 +97,15 @@ fn dim_except_failures(theme: &Theme, buf: &mut Buffer) {
     }
 }
 
-/// The text of the banner about missing or stale data.
-struct Outage {
+/// The text of the banner about missing or stale data, or about an emergency stop.
+struct Banner {
     /// Short enough for block letters.
     headline: &'static str,
     detail: String,
 }
 
 /// Returns a headline and an explanation, unless the data is current.
-fn outage(model: &WallModel) -> Option<Outage> {
+fn outage(model: &WallModel) -> Option<Banner> {
     let (headline, since, cause) = match model.freshness() {
         Freshness::Current => return None,
         Freshness::NoView(since) => ("NO VIEW", since, "no fleet data is available"),
@@ -114,22 +118,35 @@ fn outage(model: &WallModel) -> Option<Outage> {
         Freshness::StalePools(at) => ("STALE POOLS", Some(at), "the captain cannot reach any pool"),
     };
 
-    let since = since.map_or("yet".to_owned(), |at| {
-        // Convert from the publisher's clock to the local one.
-        let at = at.checked_add(model.clock_offset).unwrap_or(at);
-        format!("since {}", format::moment(at, model.now, &model.zone))
-    });
-    Some(Outage {
+    let since = since.map_or("yet".to_owned(), |at| format_since(model, at));
+    Some(Banner {
         headline,
         detail: format!("{headline} {since}: {cause}"),
     })
 }
 
+/// Returns a headline and an explanation during an emergency stop.
+fn emergency_stop(model: &WallModel) -> Option<Banner> {
+    let stop = model.view.as_ref()?.stop.as_ref()?;
+    let headline = "EMERGENCY STOP";
+    let since = format_since(model, stop.at);
+    Some(Banner {
+        headline,
+        detail: format!("{headline} by {} {since}: {}", stop.by, stop.effect()),
+    })
+}
+
+/// Formats a time of the publisher's clock by the local one: `since 12:41`.
+fn format_since(model: &WallModel, at: Timestamp) -> String {
+    let at = at.checked_add(model.clock_offset).unwrap_or(at);
+    format!("since {}", format::moment(at, model.now, &model.zone))
+}
+
 /// Draws the banner. Takes the top of `area`, or all of it if no recent values can be shown below.
-fn render_banner(model: &WallModel, outage: &Outage, area: &mut Rect, buf: &mut Buffer) {
+fn render_banner(model: &WallModel, banner: &Banner, area: &mut Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-    text.styled(&outage.detail, theme.down);
+    text.styled(&banner.detail, theme.down);
     if let Some(error) = &model.error {
         text.error(Health::Degraded, error);
     }
@@ -147,14 +164,14 @@ fn render_banner(model: &WallModel, outage: &Outage, area: &mut Rect, buf: &mut 
         buf,
     );
     render_lines(text.lines, take_bottom(&mut inner, rows), buf);
-    render_large(model, outage.headline, theme.down, inner, buf);
+    render_large(model, banner.headline, theme.down, inner, buf);
 }
 
-/// Draws the title and the `outage` headline or alert summary on the left, and the `page` label or
+/// Draws the title and the `banner` headline or alert summary on the left, and the `page` label or
 /// the captain's host with the clock on the right.
 fn render_status_bar(
     model: &WallModel,
-    outage: Option<&str>,
+    banner: Option<&str>,
     page: Option<String>,
     mut area: Rect,
     buf: &mut Buffer,
@@ -162,9 +179,9 @@ fn render_status_bar(
     let theme = model.theme();
     let view = model.view.as_ref();
 
-    let (health, summary) = match (outage, view) {
+    let (health, summary) = match (banner, view) {
         (None, Some(view)) => model.alert_summary(view),
-        _ => (Health::Down, outage.unwrap_or_default().to_owned()),
+        _ => (Health::Down, banner.unwrap_or_default().to_owned()),
     };
     let title = view
         .and_then(|view| view.title.as_deref())
@@ -177,7 +194,7 @@ fn render_status_bar(
 
     let note = if let Some(page) = page {
         page
-    } else if outage.is_none()
+    } else if banner.is_none()
         && let Some(captain) = view.and_then(|view| view.captain.as_ref())
     {
         format!("captain {}", format::cut(&captain.host, 12))
@@ -257,7 +274,12 @@ fn to_console(buf: &mut Buffer) {
             "▄" | "▅" => "▒",
             "▆" | "▇" => "█",
             symbol @ ("─" | "│" | "┤" | "█" | "░" | "■" | "·") => symbol,
-            _ => continue,
+            symbol => match count_dots(symbol) {
+                Some(..=3) => "░",
+                Some(4..=6) => "▒",
+                Some(_) => "█",
+                None => continue,
+            },
         });
     }
 }

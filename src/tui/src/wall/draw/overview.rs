@@ -55,15 +55,7 @@ pub fn render(
             .layout(&Layout::horizontal([Length(map_width), Fill(1)]));
         render_map(model, view, map, buf);
 
-        // The runs take at most half of the height, and the alerts get the rest.
-        if !view.runs.is_empty() {
-            let rows = cells(view.runs.len()).min(height / 2 - BORDER_ROWS) + BORDER_ROWS;
-            let block = panel(model.theme(), format!("Runs: {}", view.open_runs));
-            let inner = render_panel(block, take_bottom(&mut activity, rows), buf);
-            for (run, row) in view.runs.iter().zip(inner.rows()) {
-                render_run(model, run, row, buf);
-            }
-        }
+        render_runs(model, view, &mut activity, buf);
         render_alerts(model, view, activity, buf);
     }
 
@@ -79,6 +71,7 @@ fn panel_height(view: &WallView, map_width: u16, area: Rect) -> u16 {
         .values()
         .map(|servers| servers.len().div_ceil(per_row))
         .sum();
+    let map = map.max(view.map.counts.len());
     // Independent of the alerts and runs, so that they do not move the tiles.
     let activity = usize::from(ALERT_HEIGHT) * 2;
 
@@ -169,10 +162,7 @@ fn render_grid(tiles: &[Tile<'_>], rows: usize, area: Rect, buf: &mut Buffer) {
 /// Draws the fleet map, and highlights the servers that are down.
 fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
-    let note = match view.map.servers().count() {
-        shown if shown < view.servers => format!("{} spare, {shown} shown", view.spare),
-        _ => format!("{} spare", view.spare),
-    };
+    let note = format!("{} spare", view.spare);
     let block = panel(
         theme,
         format!("Fleet: {}", format::count(view.servers, "server")),
@@ -188,7 +178,8 @@ fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) 
     }
 }
 
-/// Draws as many alerts as fit, the first ones with a headline in block letters, and counts the rest.
+/// Draws as many alerts as fit, and counts the rest. The first ones get a headline in block letters,
+/// unless they are standing advice, which would teach viewers to ignore headlines.
 fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let (health, summary) = model.alert_summary(view);
@@ -218,11 +209,13 @@ fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffe
     };
 
     let mut shown = 0;
-    for alert in &view.alerts {
+    let (advice, problems): (Vec<_>, Vec<_>) =
+        view.alerts.iter().partition(|alert| alert.is_advice);
+    for alert in problems.into_iter().chain(advice) {
         if inner.is_empty() {
             break;
         }
-        if shown < usize::from(headlines) {
+        if shown < usize::from(headlines) && !alert.is_advice {
             render_headline(model, alert, rows, &mut inner, buf);
         }
 
@@ -263,12 +256,58 @@ fn render_headline(
         alert.subject.clone(),
     ];
 
-    for text in headlines {
-        if let Some(font) = Font::fit(&text, area.width, height, model.has_half_blocks()) {
-            let style = model.theme().health(alert.health);
-            return font.render(&text, style, take_top(area, font.height()), buf);
-        }
+    if let Some((text, font)) = first_fitting(model, headlines, area.width, height) {
+        let style = model.theme().health(alert.health);
+        font.render(&text, style, take_top(area, font.height()), buf);
     }
+}
+
+/// Draws the open runs in at most the lower half of `area`, and removes those rows from it. The oldest
+/// run also gets a headline in block letters, if that leaves a row for every run.
+fn render_runs(model: &WallModel, view: &WallView, area: &mut Rect, buf: &mut Buffer) {
+    let Some(oldest) = view.runs.first() else {
+        return;
+    };
+
+    let max_rows = area.height / 2 - BORDER_ROWS;
+    let rows = cells(view.runs.len()).min(max_rows);
+    let WallRun { title, percent, .. } = oldest;
+    let texts = [
+        format!("{title} {percent}%"),
+        title.clone(),
+        format!("{percent}%"),
+    ];
+    // It is never larger than the headline of an alert.
+    let height = (max_rows - rows).min(MIN_ALERT_HEIGHT - 1);
+    let headline = first_fitting(model, texts, area.width - PANEL_MARGIN, height);
+    let headline_rows = headline.as_ref().map_or(0, |(_, font)| font.height());
+
+    let block = panel(model.theme(), format!("Runs: {}", view.open_runs));
+    let mut inner = render_panel(
+        block,
+        take_bottom(area, headline_rows + rows + BORDER_ROWS),
+        buf,
+    );
+    if let Some((text, font)) = headline {
+        let style = model.theme().health(oldest.health);
+        font.render(&text, style, take_top(&mut inner, headline_rows), buf);
+    }
+    for (run, row) in view.runs.iter().zip(inner.rows()) {
+        render_run(model, run, row, buf);
+    }
+}
+
+/// Returns the first of `texts` that fits in block letters, with its font.
+fn first_fitting(
+    model: &WallModel,
+    texts: impl IntoIterator<Item = String>,
+    width: u16,
+    height: u16,
+) -> Option<(String, Font)> {
+    texts.into_iter().find_map(|text| {
+        let font = Font::fit(&text, width, height, model.has_half_blocks())?;
+        Some((text, font))
+    })
 }
 
 /// Draws one row with a run's title, activity and progress bar.

@@ -43,6 +43,7 @@ pub struct Tile<'a> {
     stale: bool,
     /// Whether the tile stands for a fleet without pools.
     is_fleet: bool,
+    has_run: bool,
     /// CPU and memory, unless they are too old to show.
     usage: Option<[&'a WallUsage; 2]>,
     gpus: Option<Ratio>,
@@ -56,6 +57,10 @@ impl<'a> Tile<'a> {
             Some(_) if pool.health < Health::Down => (Health::Degraded, "stale"),
             _ => (pool.health, pool.state.as_str()),
         };
+        let activity = pool
+            .activity
+            .as_ref()
+            .filter(|activity| *activity != status);
 
         Self {
             model,
@@ -65,15 +70,16 @@ impl<'a> Tile<'a> {
             status,
             note: match (age, pool.nodes_ready) {
                 (Some(age), _) => format!("STALE {}", format::age(age)),
-                (None, Some(ready)) if let Some(activity) = &pool.activity => {
+                (None, Some(ready)) if let Some(activity) = activity => {
                     format!("{ready}/{} Ready, {activity}", pool.nodes)
                 }
-                (None, None) if let Some(activity) = &pool.activity => activity.clone(),
+                (None, None) if let Some(activity) = activity => activity.clone(),
                 (None, Some(ready)) => format!("{ready}/{} Ready", pool.nodes),
                 (None, None) => format::count(pool.nodes, "node"),
             },
             stale: age.is_some(),
             is_fleet: false,
+            has_run: pool.activity.is_some(),
             usage: (!model.is_expired(pool)).then_some([&pool.cpu, &pool.memory]),
             gpus: if age.is_some() { None } else { pool.gpus },
         }
@@ -90,6 +96,7 @@ impl<'a> Tile<'a> {
             note: String::new(),
             stale: false,
             is_fleet: true,
+            has_run: false,
             usage: Some([&view.cpu, &view.memory]),
             gpus: None,
         }
@@ -151,8 +158,14 @@ impl<'a> Tile<'a> {
             Health::Degraded => "WARN",
             Health::Down => "DOWN",
             Health::Unknown => "-",
+            Health::Maintenance if self.has_run => "HOLD",
             Health::Maintenance | Health::Unavailable | Health::Disabled => "OFF",
         }
+    }
+
+    /// Returns the height of the smallest block letters.
+    const fn min_font_rows(&self) -> u16 {
+        if self.model.has_half_blocks() { 3 } else { 5 }
     }
 
     /// Draws the verdict, the state and the name, as far as they fit, and removes their rows from the
@@ -162,7 +175,7 @@ impl<'a> Tile<'a> {
     fn render_heading(&self, area: &mut Rect, buf: &mut Buffer) -> u16 {
         let model = self.model;
         let theme = model.theme();
-        let min_font_rows = if model.has_half_blocks() { 3 } else { 5 };
+        let min_font_rows = self.min_font_rows();
         let Rect { width, height, .. } = *area;
         let mut state =
             Line::from(theme.badge(self.health, &self.status.to_uppercase())).centered();
@@ -228,15 +241,22 @@ impl<'a> Tile<'a> {
         };
 
         // The percentage is in block digits if any value would fit, and otherwise part of the label.
-        let font = Font::fit(
-            "100",
-            width,
-            digit_rows.min(height.saturating_sub(USAGE_ROWS)),
-            self.model.has_half_blocks(),
-        );
-        let text = if let Some(font) = font {
-            font.render(&number, style, take_top(&mut area, font.height()), buf);
-            format!("{name}%{mark} ")
+        // A full load and a narrow tile have no room for the percent sign.
+        let fit = |text, rows| Font::fit(text, width, rows, self.model.has_half_blocks());
+        let digit_rows = digit_rows.min(height.saturating_sub(USAGE_ROWS));
+        let with_sign = fit("99%", digit_rows);
+        let text = if let Some(font) = with_sign.or_else(|| fit("100", digit_rows)) {
+            let has_sign = with_sign.is_some() && percent.is_some_and(|percent| percent < 100);
+            let digits = if has_sign {
+                format!("{number}%")
+            } else {
+                number
+            };
+            font.render(&digits, style, take_top(&mut area, font.height()), buf);
+            format!(
+                "{name}{}{mark} ",
+                if with_sign.is_some() { "" } else { "%" }
+            )
         } else if percent.is_some() {
             format!("{name} {number}%{mark} ")
         } else {
@@ -258,8 +278,22 @@ impl<'a> Tile<'a> {
             label.extend(bar);
             render_lines([label, amounts], take_top(&mut area, USAGE_ROWS), buf);
         } else {
-            let lines = [label.centered(), amounts.centered()];
-            render_lines(lines, take_top(&mut area, USAGE_ROWS), buf);
+            // The label is in the smallest block letters, if they take at most a third of the rest.
+            if let Some(font) = fit("MEM", self.min_font_rows().min(area.height / 3)) {
+                take_top(
+                    &mut area,
+                    with_sign.is_some_and(Font::fills_last_row).into(),
+                );
+                font.render(
+                    name,
+                    theme.resource(resource),
+                    take_top(&mut area, font.height()),
+                    buf,
+                );
+            } else {
+                label.centered().render(take_top(&mut area, 1), buf);
+            }
+            render_lines([amounts.centered()], take_top(&mut area, 1), buf);
 
             // Symbols that fill their cells let several rows form one thick bar.
             for span in &mut bar.spans {
@@ -277,13 +311,21 @@ impl<'a> Tile<'a> {
 
     /// Returns `51/56 cores`. The unit is abbreviated on a narrow tile: `51/56c`.
     fn amounts(&self, resource: Resource, usage: &WallUsage, width: u16) -> Line<'static> {
-        let figures = gauge::used_of_total(resource, usage.current, usage.capacity);
         let (_, unit) = gauge::name_and_unit(resource);
         let suffix = if width >= FULL_UNIT_WIDTH {
             format!(" {unit}")
         } else {
             unit[..1].to_owned()
         };
+
+        let space = width.saturating_sub(cells(suffix.len()));
+        let figures = gauge::pool_amounts(
+            resource,
+            usage.current,
+            usage.capacity,
+            usage.planned,
+            space,
+        );
         Line::from(vec![figures.into(), self.model.theme().muted(suffix)])
     }
 
@@ -298,7 +340,8 @@ impl<'a> Tile<'a> {
         let theme = self.model.theme();
         let chart = Chart {
             theme,
-            series: &usage.trend,
+            area: &usage.trend,
+            line: &[],
             style: theme.resource(resource),
         };
 
