@@ -58,7 +58,7 @@ pub fn fade(ctx: &Context, area: Rect, buf: &mut Buffer) {
 
 /// The top of the screen.
 pub struct Header {
-    /// The tab bar or the breadcrumb, and a banner if the data is stale.
+    /// The tab bar or the breadcrumb, and banners for stale data and an emergency stop.
     pub lines: Vec<Line<'static>>,
     /// The columns of each tab. Empty for a breadcrumb.
     pub tabs: Vec<Range<usize>>,
@@ -95,11 +95,12 @@ pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Header 
     line.push_span(" ".repeat(space - line.width()));
     line.extend(right);
 
-    let banner = banner(ctx).map(|(health, text)| {
+    let banners = [stale_banner(ctx), stop_banner(ctx)].into_iter().flatten();
+    let banners = banners.map(|(health, text)| {
         truncate(format!(" {text}").into(), width.into()).style(theme.health(health).reversed())
     });
     Header {
-        lines: [line].into_iter().chain(banner).collect(),
+        lines: [line].into_iter().chain(banners).collect(),
         tabs: tabs
             .into_iter()
             .map(|columns| columns.start + left..columns.end + left)
@@ -234,7 +235,7 @@ fn indicators(ctx: &Context, width: u16) -> Line<'static> {
 }
 
 /// Returns the warning below the tab bar, if the store fails or no captain is running.
-fn banner(ctx: &Context) -> Option<(Health, String)> {
+fn stale_banner(ctx: &Context) -> Option<(Health, String)> {
     // This comes first: the captain's heartbeat is read from the store, so it looks stale too.
     if let Some(error) = &ctx.read_error {
         return Some((
@@ -262,6 +263,27 @@ fn banner(ctx: &Context) -> Option<(Health, String)> {
         Health::Down,
         format!("STALE: no captain{since}. Start one with `pooldeck captain`."),
     ))
+}
+
+/// Returns the warning below the tab bar during an emergency stop.
+fn stop_banner(ctx: &Context) -> Option<(Health, String)> {
+    let stop = ctx.status.snapshot.stop.as_ref()?;
+    let text = format!(
+        "EMERGENCY STOP by {} since {}: {}. {}",
+        stop.by,
+        ctx.time(stop.at),
+        stop.effect(),
+        how_to_resume(ctx)
+    );
+    Some((Health::Down, text))
+}
+
+/// Names the keys that clear the emergency stop, unless this dashboard cannot.
+pub fn how_to_resume(ctx: &Context) -> String {
+    if ctx.settings.read_only {
+        return String::new();
+    }
+    format!("Type {}resume", ctx.key(Command::Find))
 }
 
 /// Returns the screen's key hints, preceded by "fix" if there is a remedy. Omits the keys that a

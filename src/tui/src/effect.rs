@@ -96,9 +96,16 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    /// Subscribes to the history of `scopes`, and to that of the requests of each pool among them.
     pub fn history(scopes: impl IntoIterator<Item = UsageScope>) -> Self {
+        let mut history = BTreeSet::new();
+        for scope in scopes {
+            history.extend(scope.requests());
+            history.insert(scope);
+        }
+
         Self {
-            history: scopes.into_iter().collect(),
+            history,
             ..Self::default()
         }
     }

@@ -1,6 +1,10 @@
 //! Opens the commands that hints suggest, with their arguments filled in.
 
-use pooldeck_model::{Hint, PoolName, RunId, ServerName, SuggestedCommand, suggest};
+use pooldeck_model::{
+    Hint, PoolName, RunId, ServerName, SuggestedCommand,
+    hint::{ShellArguments, Words},
+    suggest,
+};
 use pooldeck_state::{
     run::Outcome,
     status::{Alert, AlertKind, AlertTarget, format, runbook},
@@ -45,6 +49,31 @@ pub fn for_target_or_worst_alert(ctx: &Context, target: &Target) -> Vec<Suggeste
         .map(|alert| for_target(ctx, &Target::Alert(alert.id.clone())))
         .find(|remedies| !remedies.is_empty())
         .unwrap_or_default()
+}
+
+/// Rewrites the commands in `hint` that the dashboard can open for `target`, so that they name their
+/// key: `` `server repair s03` (press F) ``. Other commands are made to act on this fleet.
+pub fn with_keys(ctx: &Context, target: &Target, hint: &Hint) -> String {
+    let mut text = hint.as_str().to_owned();
+    if ctx.settings.read_only {
+        return ctx.hint(&text);
+    }
+
+    let remedies = for_target(ctx, target);
+    let listed = remedies
+        .iter()
+        .filter(|remedy| action(ctx, remedy).is_some());
+    for (index, remedy) in listed.take(MAX_LISTED).enumerate() {
+        let key = ctx.key(if index == 0 {
+            Command::Fix
+        } else {
+            Command::Actions
+        });
+        let arguments = Words::new(&remedy.arguments).to_shell();
+        let command = Hint::command(&remedy.command, &arguments);
+        text = text.replace(command.as_str(), &format!("`{remedy}` (press {key})"));
+    }
+    ctx.hint(&text)
 }
 
 /// Returns the hints of the alerts and errors that concern `target`, the most specific first.

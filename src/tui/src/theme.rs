@@ -4,11 +4,11 @@ use pooldeck_model::{Diagnostic, usage::Resource};
 use pooldeck_state::status::Health;
 use ratatui::{
     buffer::Buffer,
-    style::{Color, Style},
+    style::{Color, Modifier, Style},
     text::Span,
 };
 
-use crate::config;
+use crate::{config, widgets::chart::count_dots};
 
 /// A style for each kind of element. The field names are the keys of `theme.yaml`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,6 +162,16 @@ impl Theme {
         colours[usize::from(hash) % colours.len()]
     }
 
+    /// Returns the style that is laid over a selected row. Reversed text has one colour, because
+    /// each would become a background.
+    pub fn selected_row(&self) -> Style {
+        let mut base = Style::new().not_dim();
+        if self.cursor.add_modifier.contains(Modifier::REVERSED) {
+            base = base.fg(Color::Reset);
+        }
+        base.patch(self.cursor)
+    }
+
     /// Returns secondary text.
     pub fn muted(&self, text: impl Into<String>) -> Span<'static> {
         Span::styled(text.into(), self.dim)
@@ -228,13 +238,18 @@ pub fn to_ascii(buffer: &mut Buffer) {
             "←" | "‹" | "↶" => "<",
             "↑" => "^",
             "↓" => "v",
-            "─" | "–" => "-",
+            "─" | "–" | "╌" => "-",
             "│" | "┤" | "╵" => "|",
             "╭" | "╮" | "╰" | "╯" | "✓" => "+",
             "▁" => "_",
             "▃" => ":",
             "■" | "▆" | "▇" | "█" => "#",
-            _ => "?",
+            symbol => match count_dots(symbol) {
+                Some(..=2) => "-",
+                Some(3..=5) => ".",
+                Some(_) => ":",
+                None => "?",
+            },
         };
         cell.set_symbol(fallback);
     }

@@ -51,7 +51,8 @@ impl AlertList {
         let theme = ctx.theme();
         let mut text = Paragraphs::new(theme, width);
         text.finding(alert.health, &format::sentence(&alert.message));
-        text.hanging(theme.muted("→ "), &ctx.hint(&alert.hint), Style::new());
+        let hint = crate::remedies::with_keys(ctx, &self.target(ctx), &alert.hint);
+        text.hanging(theme.muted("→ "), &hint, Style::new());
 
         if let Some(remedy) = self.remedies(ctx).first()
             && !ctx.settings.read_only

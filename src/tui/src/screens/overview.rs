@@ -47,6 +47,8 @@ use crate::{
 const MAX_LISTED: usize = 40;
 /// The rows that a long list of pools leaves for the map and the alerts.
 const MIN_LOWER_HEIGHT: u16 = 7;
+/// Fits `▲ Degraded ◐` and the usual activities, such as `◐ Shrinking`.
+const MIN_STATUS_WIDTH: usize = 12;
 
 #[derive(Default)]
 pub struct Overview {
@@ -232,17 +234,12 @@ impl Overview {
         let status = &ctx.status;
         let columns = pool_columns(ctx, area.width);
 
-        let spares = status.spare.count;
-        let capacity = status.spare.capacity;
-        let spare = format!(
-            "{}: {}",
-            format::count(spares, "spare server"),
-            super::servers::size(capacity)
-        );
-        let mut block = panel(theme, "Pools").title_bottom(caption(theme.muted(spare)));
-        if area.width >= 80 && status.usage.cpu.is_some_and(|cpu| cpu.partial) {
-            block = block
-                .title_bottom(caption(theme.muted("* reporting servers only")).right_aligned());
+        let spares = caption(theme.muted(describe_spares(ctx)));
+        let note = caption(theme.muted("* reporting servers only")).right_aligned();
+        let has_room = spares.width() + note.width() + 2 <= area.width.into();
+        let mut block = panel(theme, "Pools").title_bottom(spares);
+        if has_room && status.usage.cpu.is_some_and(|cpu| cpu.partial) {
+            block = block.title_bottom(note);
         }
 
         self.pools
@@ -282,16 +279,31 @@ impl Overview {
     }
 }
 
+/// Sums up the spares: `7 spares: 96 cores, 534 GiB; 1 more with 4 GPUs`.
+fn describe_spares(ctx: &Context) -> String {
+    let [general, with_gpus] = ctx.status.spares_by_kind();
+    let count = format::count(general.count, "spare");
+    let text = format!("{count}: {}", super::servers::size(general.capacity));
+    match with_gpus.capacity.format_gpus() {
+        Some(gpus) => format!("{text}; {} more with {gpus}", with_gpus.count),
+        None => text,
+    }
+}
+
 /// Returns the columns of the pool table. The used and total amounts always have their full width,
 /// and the bars get what is left.
-fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 13] {
+fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 14] {
     let status = &ctx.status;
     let pools = || status.pools.iter();
 
     let names = pools().map(|row| pool::name_with_env(ctx, &row.name).width());
     let name_width = cells(names.max().unwrap_or(0));
-    let badges = pools().map(|row| pool::badge(ctx, row).width());
-    let badge_width = cells(badges.max().unwrap_or(0));
+
+    // In a narrow table, a run must not take cells from the gauges. It shortens the cells instead.
+    let limit = if panel_width >= WIDE { u16::MAX } else { 0 };
+    let badges = pools().map(|row| status_cell(ctx, row, limit).width());
+    let badge_width = cells(badges.fold(MIN_STATUS_WIDTH, usize::max));
+
     let nodes = pools().map(|row| pool::ready_nodes(row).len());
     let gpus = pools().filter_map(|row| row.gpus);
     let gpu_width = gpus
@@ -302,14 +314,14 @@ fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 13] {
     let [cores_width, memory_width] = [Resource::Cpu, Resource::Memory].map(|resource| {
         let rows = pools().map(Some).chain([None]);
         cells(
-            rows.map(|row| amounts(ctx, row, resource).len())
+            rows.map(|row| amounts(ctx, row, resource, limit).chars().count())
                 .fold(7, usize::max),
         )
     });
 
     [
         Column::text("NAME", name_width.clamp(5, 16)).grow(name_width),
-        Column::text("STATUS", badge_width.clamp(11, 16)).grow(badge_width),
+        Column::text("STATUS", badge_width.min(16)).grow(badge_width),
         Column::number("NODES", cells(nodes.fold(5, usize::max))).from(1),
         Column::text(" CPU", 5).grow(10).stretch(50),
         Column::text("CORES", cores_width),
@@ -320,6 +332,7 @@ fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 13] {
             .from(80)
             .only_if(gpu_width.is_some()),
         Column::text("CPU TREND", 12).stretch(40).from(WIDE),
+        Column::text("DISK", 5).from(130),
         Column::number("CPU REQ", 7).from(140),
         Column::number("MEM REQ", 7).from(140),
         Column::number("PODS", 5).from(100),
@@ -328,10 +341,23 @@ fn pool_columns(ctx: &Context, panel_width: u16) -> [Column<'static>; 13] {
 }
 
 /// Formats the used and total amount of a pool, or that of the fleet if `row` is `None`.
-fn amounts(ctx: &Context, row: Option<&PoolRow>, resource: Resource) -> String {
-    let usage = row.map_or(ctx.status.usage, |row| row.usage);
-    let capacity = row.and_then(|row| row.capacity(resource));
-    gauge::used_of_total(resource, usage.get(resource), capacity)
+fn amounts(ctx: &Context, row: Option<&PoolRow>, resource: Resource, width: u16) -> String {
+    let usage = row.map_or(ctx.status.usage, |row| row.usage).get(resource);
+    let totals = row.map(|row| row.totals(resource)).unwrap_or_default();
+    let capacity = totals.capacity.map(|total| total.value);
+    gauge::pool_amounts(resource, usage, capacity, totals.planned, width)
+}
+
+/// Returns the pool's badge. If that is wider than `width`, an activity that follows the state is
+/// reduced to its symbol.
+fn status_cell(ctx: &Context, row: &PoolRow, width: u16) -> Line<'static> {
+    let mut badge = pool::badge(ctx, row);
+    if badge.width() > width.into()
+        && let (Some(activity), [_, label]) = (row.activity, &mut badge.spans[..])
+    {
+        label.content = format!(" {}", activity.health.symbol()).into();
+    }
+    badge
 }
 
 /// Returns a pool's name and environment tag. A long name loses its middle, so that similar names
@@ -357,7 +383,7 @@ fn pool_cells(ctx: &Context, name: Option<&PoolName>, widths: &[u16]) -> Vec<Lin
     let mut line: Vec<Line> = match row {
         Some(row) => vec![
             name_cell(ctx, &row.name, widths[0]),
-            pool::badge(ctx, row),
+            status_cell(ctx, row, widths[1]),
             pool::ready_nodes(row).into(),
         ],
         None => vec![
@@ -369,13 +395,14 @@ fn pool_cells(ctx: &Context, name: Option<&PoolName>, widths: &[u16]) -> Vec<Lin
 
     line.extend([
         gauge::usage(theme, usage.cpu, widths[3]),
-        amounts(ctx, row, Resource::Cpu).into(),
+        amounts(ctx, row, Resource::Cpu, widths[4]).into(),
         gauge::usage(theme, usage.memory, widths[5]),
-        amounts(ctx, row, Resource::Memory).into(),
+        amounts(ctx, row, Resource::Memory, widths[6]).into(),
         row.and_then(|row| row.gpus)
             .map(|gpus| gauge::gpus(theme, gpus.requested_ratio(), widths[7]))
             .unwrap_or_default(),
         sparkline(&ctx.series(&scope, Resource::Cpu), widths[8], theme.cpu),
+        gauge::usage(theme, usage.disk, widths[9]),
     ]);
 
     if let Some(row) = row {
@@ -454,12 +481,7 @@ fn getting_started(ctx: &Context, width: u16) -> Vec<Line<'static>> {
         text.plain(&next);
     } else {
         let spares = status.spare.count;
-        let capacity = status.spare.capacity;
-        let state = format!(
-            "No pools yet. {}: {}.",
-            format::count(spares, "spare server"),
-            super::servers::size(capacity)
-        );
+        let state = format!("No pools yet. {}.", describe_spares(ctx));
         text.styled(&state, strong);
 
         let next = if spares < 2 {
@@ -491,7 +513,7 @@ fn open_run_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
         .open_runs()
         .take(usize::from(area.height / 2).max(1))
     {
-        let health = run_health(run);
+        let health = run_health(&ctx.status.snapshot, run);
         let percent = RunProgress::new(run, ctx.now).percent;
         let detail =
             runs::time_left(ctx, run).unwrap_or_else(|| run_activity(&ctx.status.snapshot, run));

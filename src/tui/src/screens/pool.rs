@@ -288,10 +288,16 @@ pub fn env_tag(ctx: &Context, name: Option<&PoolName>) -> Option<Span<'static>> 
     Some(Span::styled(format!(" {env}"), ctx.theme().degraded))
 }
 
-/// Returns the pool's state, followed by the activity of its run. An otherwise healthy pool shows how
-/// many nodes are drained for maintenance.
+/// Returns the activity of a healthy pool's run, or else its state followed by any activity. An idle,
+/// healthy pool shows how many nodes are drained for maintenance.
 pub fn badge(ctx: &Context, row: &PoolRow) -> Line<'static> {
     let theme = ctx.theme();
+    if let Some(activity) = row.leading_activity() {
+        return theme
+            .badge(activity.health, &format::sentence(activity.label))
+            .into();
+    }
+
     let windows = ctx.status.snapshot.fleet.maintenance_windows.iter();
     let drained = windows
         .filter(|(_, window)| window.run.is_some())
@@ -302,11 +308,6 @@ pub fn badge(ctx: &Context, row: &PoolRow) -> Line<'static> {
     let state = match (row.state, drained) {
         (PoolState::Ok, count @ 1..) => {
             theme.badge(Health::Maintenance, &format!("{count} drained"))
-        }
-        (PoolState::Changing, _) => {
-            return theme
-                .badge(row.health, &format::sentence(&row.label()))
-                .into();
         }
         // The full label does not fit the status column.
         (PoolState::AwaitingCni, _) => theme.badge(row.health, "Needs CNI"),

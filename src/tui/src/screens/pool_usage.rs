@@ -32,7 +32,7 @@ use crate::{
     widgets::{
         amount_chart::AmountChart,
         caption, cells,
-        chart::plot_area,
+        chart::{LINE_SYMBOL, plot_area},
         columns, gauge, panel, render_lines, render_panel,
         table::{Column, KeyedTable},
         take_bottom, take_top,
@@ -418,10 +418,14 @@ fn render_charts(
     let mut labels = Rect::ZERO;
     for (area, resource) in columns::<3>(area).into_iter().zip(resource_charts(theme)) {
         let legend = vec![
-            Span::styled("■ ", resource.style),
+            Span::styled("⣿ ", resource.style),
             legend_value(axis, report, row, resource.used).into(),
             theme.muted(" used "),
-            format!("─ {}", legend_value(axis, report, row, resource.requested)).into(),
+            format!(
+                "{LINE_SYMBOL} {}",
+                legend_value(axis, report, row, resource.requested)
+            )
+            .into(),
             theme.muted(format!(" {requested}")),
         ];
         let block = panel(theme, resource.title)

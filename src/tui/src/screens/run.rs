@@ -7,7 +7,7 @@ use pooldeck_state::{
     status::{
         Health, drill, events, format,
         progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
-        run_activity, run_health,
+        run_activity, run_health, run_state,
         workloads::WorkloadTable,
     },
 };
@@ -250,8 +250,25 @@ impl RunPage {
             .iter()
             .map(|phase| phase.label().to_uppercase())
             .collect();
+
+        // If the headings do not fit, each row names its current phase instead.
+        let headings: usize = titles.iter().map(|title| title.len() + 1).sum();
+        let is_compact = ctx.status.name_width + cells(headings) + PANEL_MARGIN + 1 > area.width;
         let mut columns = vec![Column::text("SERVER", ctx.status.name_width)];
-        columns.extend(titles.iter().map(|title| Column::text(title, 1).grow(14)));
+        if is_compact {
+            let phases = progress
+                .servers
+                .iter()
+                .map(|server| server.cells.iter().flatten().count());
+            columns.push(Column::text(
+                "PROGRESS",
+                cells(phases.fold(4, usize::max) * 2),
+            ));
+            columns.push(Column::text("PHASE", 24));
+        } else {
+            let column = |title| Column::text(title, cells(str::len(title))).grow(14);
+            columns.extend(titles.iter().map(String::as_str).map(column));
+        }
 
         self.servers.render(
             theme,
@@ -265,8 +282,12 @@ impl RunPage {
                     .iter()
                     .find(|server| server.name == *name)?;
                 let mut row = vec![name.to_string().into()];
-                for (cell, width) in server.cells.iter().zip(&widths[1..]) {
-                    row.push(phase_line(theme, cell.as_ref(), *width));
+                if is_compact {
+                    row.extend(compact_phases(theme, progress, server));
+                } else {
+                    for (cell, width) in server.cells.iter().zip(&widths[1..]) {
+                        row.push(phase_line(theme, cell.as_ref(), *width));
+                    }
                 }
                 Some(row)
             },
@@ -280,6 +301,33 @@ fn has_phase(server: &ServerProgress, state: PhaseState) -> bool {
         .iter()
         .flatten()
         .any(|cell| cell.state == state)
+}
+
+/// Returns a symbol for each of a server's phases, and the name and state of its current one.
+fn compact_phases(
+    theme: &Theme,
+    progress: &RunProgress,
+    server: &ServerProgress,
+) -> [Line<'static>; 2] {
+    let mut symbols = Line::default();
+    let mut current = Line::default();
+    let mut is_settled = false;
+
+    for (phase, cell) in progress.phases.iter().zip(&server.cells) {
+        let Some(cell) = cell else { continue };
+        symbols.extend(phase_line(theme, Some(cell), 1));
+        symbols.push_span(" ");
+
+        // The current phase is the first that has started and is not done, or else the last done.
+        if !is_settled && cell.state != PhaseState::Pending {
+            is_settled = cell.state != PhaseState::Done;
+            current = phase_line(theme, Some(cell), u16::MAX);
+            current
+                .spans
+                .insert(1, format!(" {}", phase.label()).into());
+        }
+    }
+    [symbols, current]
 }
 
 /// Returns the symbol of a server's phase, followed by its duration or state if that fits.
@@ -367,7 +415,7 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
         run.record.by
     );
     let block = panel(theme, runs::title(run))
-        .title(caption(runs::badge(ctx, run, runs::state_label(run))).right_aligned())
+        .title(caption(runs::badge(ctx, run, run_state(&ctx.status.snapshot, run))).right_aligned())
         .title_bottom(caption(theme.muted(started)).right_aligned());
     let inner = render_panel(block, area, buf);
 
@@ -375,7 +423,9 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
     let timing = match runs::time_left(ctx, run) {
         _ if !run.is_open() => format!("took {elapsed}"),
         Some(left) => format!("{elapsed} elapsed, {left}"),
-        None if run_health(run) == Health::Changing => format!("{elapsed} elapsed, ETA unknown"),
+        None if run_health(&ctx.status.snapshot, run) == Health::Changing => {
+            format!("{elapsed} elapsed, ETA unknown")
+        }
         None => format!("{elapsed} elapsed"),
     };
 
@@ -383,7 +433,7 @@ fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect,
         theme,
         progress.percent.into(),
         inner.width.saturating_sub(35),
-        theme.health(run_health(run)),
+        theme.health(run_health(&ctx.status.snapshot, run)),
     );
     line.extend([
         theme.bold(format!("{:>4}%  ", progress.percent)),
@@ -411,7 +461,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
         }
         Some(Outcome::Degraded(error)) => {
             text.error(Health::Degraded, error);
-            suggest_follow_up(run, text);
+            suggest_follow_up(ctx, run, text);
         }
         Some(Outcome::SucceededWithout(servers)) => {
             text.finding(
@@ -419,7 +469,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
                 &format!("The change was not applied to {}.", actions::names(servers)),
             );
         }
-        Some(_) => suggest_follow_up(run, text),
+        Some(_) => suggest_follow_up(ctx, run, text),
         None => explain_wait(ctx, run, is_explained, text),
     }
 
@@ -493,8 +543,9 @@ fn list_partial_changes(run: &Run, text: &mut Paragraphs) {
     );
 }
 
-fn suggest_follow_up(run: &Run, text: &mut Paragraphs) {
+fn suggest_follow_up(ctx: &Context, run: &Run, text: &mut Paragraphs) {
     if let Some(hint) = run.follow_up() {
+        let hint = crate::remedies::with_keys(ctx, &Target::Run(run.id(), None), &hint);
         text.finding(Health::Changing, &format::sentence(&hint));
     }
 }
@@ -507,10 +558,11 @@ fn explain_wait(ctx: &Context, run: &Run, is_explained: bool, text: &mut Paragra
     if let Some(stop) = snapshot.stop_of(run) {
         text.finding(
             Health::Degraded,
-            &ctx.hint(&format!(
-                "{} stopped all runs. Continue with `pooldeck resume`.",
-                stop.by
-            )),
+            &format!(
+                "{} stopped all runs. {}",
+                stop.by,
+                crate::chrome::how_to_resume(ctx)
+            ),
         );
     } else if let Some(pause) = &run.paused {
         text.finding(
@@ -529,7 +581,7 @@ fn explain_wait(ctx: &Context, run: &Run, is_explained: bool, text: &mut Paragra
             Health::Degraded,
             &format!("Suspended until this clears: {reason}"),
         );
-    } else if run_health(run) == Health::Degraded && !is_explained {
+    } else if run_health(&ctx.status.snapshot, run) == Health::Degraded && !is_explained {
         text.finding(Health::Degraded, &run_activity(snapshot, run));
     }
 }

@@ -2,8 +2,8 @@
 
 use pooldeck_model::RunId;
 use pooldeck_state::{
-    run::{Run, RunActivity},
-    status::{Health, format, progress::RunProgress, run_health},
+    run::Run,
+    status::{Health, format, progress::RunProgress, run_health, run_state},
 };
 use ratatui::{
     buffer::Buffer,
@@ -73,7 +73,7 @@ impl Screen for RunList {
                     &run.id().to_string(),
                     &title(run),
                     &run.record.by.to_string(),
-                    state_label(run),
+                    run_state(&ctx.status.snapshot, run),
                 ])
             });
 
@@ -129,12 +129,12 @@ impl Screen for RunList {
                 Some(vec![
                     id.to_string().into(),
                     title(run).into(),
-                    badge(ctx, run, state_label(run)).into(),
+                    badge(ctx, run, run_state(&ctx.status.snapshot, run)).into(),
                     gauge::bar(
                         theme,
                         progress.percent.into(),
                         widths[3],
-                        theme.health(run_health(run)),
+                        theme.health(run_health(&ctx.status.snapshot, run)),
                     ),
                     ctx.time(run.record.accepted).into(),
                     format::elapsed(progress.elapsed).into(),
@@ -149,21 +149,9 @@ pub fn title(run: &Run) -> String {
     format::sentence(&run.plan().summary.title)
 }
 
-pub fn state_label(run: &Run) -> &'static str {
-    match (&run.outcome, run.activity()) {
-        (Some(outcome), _) => run.outcome_label().unwrap_or(outcome.label()),
-        (None, RunActivity::DrainBlocked(_)) => "blocked",
-        (None, RunActivity::Paused(_)) => "paused",
-        (None, RunActivity::Waiting(_)) => "waiting",
-        (None, RunActivity::RollingBack) => "rolling back",
-        (None, RunActivity::Finishing) => "finishing",
-        (None, RunActivity::Running) => "running",
-    }
-}
-
 pub fn badge(ctx: &Context, run: &Run, label: &str) -> Span<'static> {
     let label = format::sentence(label);
-    match run_health(run) {
+    match run_health(&ctx.status.snapshot, run) {
         Health::Ok => Span::styled(format!("✓ {label}"), ctx.theme().ok),
         health => ctx.theme().badge(health, &label),
     }
@@ -184,10 +172,10 @@ pub fn time_left(ctx: &Context, run: &Run) -> Option<String> {
 
 /// Returns `✓ 08:51 Grow web by 2 servers`, with the state unless the run succeeded.
 pub fn summary_line(ctx: &Context, run: &Run) -> Line<'static> {
-    let state = if run_health(run) == Health::Ok {
+    let state = if run_health(&ctx.status.snapshot, run) == Health::Ok {
         String::new()
     } else {
-        format!("{}: ", state_label(run))
+        format!("{}: ", run_state(&ctx.status.snapshot, run))
     };
     vec![
         badge(ctx, run, &state),

@@ -137,22 +137,20 @@ impl Screen for ServerPage {
 /// Returns the CPU and memory totals of the server's node.
 pub fn totals(ctx: &Context, row: &ServerRow) -> [ResourceTotals; 2] {
     let node = ctx.status.node(row, ctx.now);
-    let total = |value| Total {
-        value,
-        partial: false,
-    };
     let capacity = row.capacity.unwrap_or_default();
     let millicores = u64::from(capacity.cores) * 1000;
 
     let cpu = ResourceTotals {
-        requested: node.map(|node| total(node.requested_millicores)),
-        allocatable: node.map(|node| total(node.allocatable_millicores)),
-        capacity: (millicores > 0).then(|| total(millicores)),
+        requested: node.map(|node| Total::exact(node.requested_millicores)),
+        allocatable: node.map(|node| Total::exact(node.allocatable_millicores)),
+        capacity: (millicores > 0).then(|| Total::exact(millicores)),
+        planned: None,
     };
     let memory = ResourceTotals {
-        requested: node.map(|node| total(node.requested_memory.0)),
-        allocatable: node.map(|node| total(node.allocatable_memory.0)),
-        capacity: (capacity.memory.0 > 0).then(|| total(capacity.memory.0)),
+        requested: node.map(|node| Total::exact(node.requested_memory.0)),
+        allocatable: node.map(|node| Total::exact(node.allocatable_memory.0)),
+        capacity: (capacity.memory.0 > 0).then(|| Total::exact(capacity.memory.0)),
+        planned: None,
     };
     [cpu, memory]
 }
@@ -252,8 +250,10 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
         steps.extend(runbook::for_step(action));
     }
 
+    let target = Target::Servers([row.name.clone()].into());
     for step in steps {
-        text.hanging(ctx.theme().muted("→ "), &ctx.hint(&step), Style::new());
+        let step = crate::remedies::with_keys(ctx, &target, &step);
+        text.hanging(ctx.theme().muted("→ "), &step, Style::new());
     }
 }
 

@@ -50,7 +50,7 @@ impl<'a> TimeAxis<'a> {
         };
         match scope {
             UsageScope::Fleet => (),
-            UsageScope::Pool(name) => filter.pool = Some(name.clone()),
+            UsageScope::Pool(name) | UsageScope::Requests(name) => filter.pool = Some(name.clone()),
             UsageScope::Server(name) => filter.server = Some(name.clone()),
         }
 
@@ -105,13 +105,9 @@ impl<'a> TimeAxis<'a> {
         let theme = self.ctx.theme();
         if let Some(slot) = self.cursor() {
             for y in plot.top()..plot.bottom() {
-                let cell = &mut buf[(column(plot, slot), y)];
-                // A filled cell becomes the background, so that the cursor does not look like a gap.
-                let style = match cell.symbol() {
-                    "▅" | "▆" | "▇" | "█" => cell.style().reversed(),
-                    _ => Style::reset().patch(theme.strong),
-                };
-                cell.set_symbol("│").set_style(style);
+                buf[(column(plot, slot), y)]
+                    .set_symbol("│")
+                    .set_style(Style::reset().patch(theme.strong));
             }
         }
 
@@ -189,6 +185,7 @@ impl<'a> TimeAxis<'a> {
             line.push_span(theme.muted(format!(" (+{more} more)")));
         }
         line.push_span(format!(" {}", entry.description));
+        line.extend(entry.by.iter().map(|by| theme.muted(format!(", by {by}"))));
         let lasted = entry.lasted();
         if !lasted.is_empty() {
             line.push_span(theme.muted(format!(", {lasted}")));

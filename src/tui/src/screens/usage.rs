@@ -1,30 +1,33 @@
-//! The row of CPU, memory and disk charts on the overview, pool and server pages.
+//! The row of CPU and memory charts on the overview, pool and server pages.
 
 use pooldeck_model::usage::{Ratio, Resource, UsageScope, Utilization};
 use pooldeck_state::status::{ResourceTotals, Total};
 use ratatui::{
     buffer::Buffer,
-    layout::{Margin, Rect},
+    layout::{
+        Constraint::{Fill, Length},
+        Layout, Margin, Rect,
+    },
     text::{Line, Span},
     widgets::Widget,
 };
 
-use super::{WIDE, or_dash, time_axis::TimeAxis};
+use super::{or_dash, time_axis::TimeAxis};
 use crate::{
     Theme,
     context::Context,
     keymap::Command,
     widgets::{
         caption,
-        chart::{Chart, plot_area},
+        chart::{Chart, LINE_SYMBOL, plot_area},
         columns, gauge, panel, render_lines, render_panel, take_top,
     },
 };
 
 /// Optional charts are left out if fewer rows than this are free.
 pub const MIN_CHART_HEIGHT: u16 = 6;
-/// The panel width that `Memory 100%, requested 100%` needs.
-const TITLE_WIDTH: usize = 31;
+/// The width of a server's disk chart, which fits its amounts.
+const DISK_WIDTH: u16 = 37;
 
 /// What a panel shows besides its chart.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,12 +48,13 @@ pub struct UsagePanels {
 }
 
 impl UsagePanels {
-    /// Draws the CPU and memory charts side by side, and the disk chart if `area` is wide.
+    /// Draws the CPU and memory charts side by side. Disk usage changes slowly, so it has a chart only
+    /// on a server's own page, and only if that takes at most a quarter of `area`.
     pub fn render(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
-        // The third chart must not shorten the titles of the others.
-        let titles_fit = usize::from(area.width / 3) >= self.subject().len() + TITLE_WIDTH;
-        let areas = if area.width >= WIDE && titles_fit {
-            columns::<3>(area).to_vec()
+        let is_server_page =
+            self.detail == ChartDetail::WithTotals && matches!(self.scope, UsageScope::Server(_));
+        let areas = if is_server_page && area.width / 4 >= DISK_WIDTH {
+            area.layout_vec(&Layout::horizontal([Fill(1), Fill(1), Length(DISK_WIDTH)]))
         } else {
             columns::<2>(area).to_vec()
         };
@@ -74,7 +78,9 @@ impl UsagePanels {
     ) {
         let theme = ctx.theme();
         let series = ctx.series(&self.scope, resource);
-        let title = self.title(ctx, axis, resource, &series, area.width);
+        let requests = self.scope.requests();
+        let requests = requests.map_or_else(Vec::new, |scope| ctx.series(&scope, resource));
+        let title = self.title(ctx, axis, resource, [&series, &requests], area.width);
 
         // The hints fit below the value axis, so that they leave the time axis free.
         let hint = match resource {
@@ -103,7 +109,8 @@ impl UsagePanels {
 
         Chart {
             theme,
-            series: &series,
+            area: &series,
+            line: &requests,
             style: theme.resource(resource),
         }
         .render(inner, buf);
@@ -111,13 +118,13 @@ impl UsagePanels {
         axis.render_labels(plot_area(bottom_border(area).inner(Margin::new(2, 0))), buf);
     }
 
-    /// Returns a panel's title, with the usage at the time cursor or else the current usage.
+    /// Returns a panel's title, with the usage and the requests at the time cursor, or else the current ones.
     fn title(
         &self,
         ctx: &Context,
         axis: &TimeAxis<'_>,
         resource: Resource,
-        series: &[Option<u8>],
+        [series, requests]: [&[Option<u8>]; 2],
         width: u16,
     ) -> Line<'static> {
         let subject = self.subject();
@@ -128,21 +135,25 @@ impl UsagePanels {
         };
         let mut title = Line::from(format!("{subject}{name} "));
 
-        if let Some(time) = axis.cursor_time() {
+        let requested = if let Some(time) = axis.cursor_time() {
             title.push_span(percent_or_unknown(axis.read(series, ctx.range.step())));
             title.push_span(Span::styled(format!(" at {time}"), ctx.theme().accent));
-            return title;
-        }
+            axis.read(requests, ctx.range.step())
+        } else {
+            let used = self.usage.get(resource).map(|ratio| ratio.percent().into());
+            title.push_span(percent_or_unknown(used));
+            self.totals_of(resource).and_then(requested_percent)
+        };
 
-        let used = self.usage.get(resource).map(|ratio| ratio.percent().into());
-        title.push_span(percent_or_unknown(used));
-
-        if let Some(percent) = self.totals_of(resource).and_then(requested_percent) {
-            let requested = Span::raw(format!(", requested {percent}%"));
-            let space = usize::from(width).saturating_sub(title.width() + 4);
-            if requested.width() <= space {
-                title.push_span(requested);
+        // The figure and then the sample of its line are added as far as they fit.
+        let figure = requested.map(|percent| format!(", requested {percent}%"));
+        let has_line = figure.is_some() && requests.iter().any(Option::is_some);
+        let sample = has_line.then(|| format!(" {LINE_SYMBOL}"));
+        for part in figure.into_iter().chain(sample).map(Span::raw) {
+            if title.width() + part.width() + 4 > width.into() {
+                break;
             }
+            title.push_span(part);
         }
         title
     }
@@ -152,7 +163,7 @@ impl UsagePanels {
         match &self.scope {
             _ if self.detail == ChartDetail::WithTotals => String::new(),
             UsageScope::Fleet => "Fleet: ".to_owned(),
-            UsageScope::Pool(name) => format!("{name}: "),
+            UsageScope::Pool(name) | UsageScope::Requests(name) => format!("{name}: "),
             UsageScope::Server(name) => format!("{name}: "),
         }
     }
@@ -194,13 +205,14 @@ fn amounts(
     let capacity = ratio
         .map(|ratio| ratio.total)
         .or_else(|| Some(totals?.capacity?.value));
-    let mut lines = vec![amount_line(
-        theme,
-        "used",
-        &amount(ratio.map(|ratio| ratio.used)),
-        &amount(capacity),
-        &format!("{unit} {basis}"),
-    )];
+    let (whole, basis) = match totals
+        .and_then(|totals| totals.planned.map(|planned| (totals.current(), planned)))
+    {
+        Some((current, planned)) => (gauge::change(resource, current, planned), unit.to_owned()),
+        None => (amount(capacity), format!("{unit} {basis}")),
+    };
+    let used = amount(ratio.map(|ratio| ratio.used));
+    let mut lines = vec![amount_line(theme, "used", &used, &whole, &basis)];
 
     if let Some(totals) = totals {
         lines.push(amount_line(

@@ -91,11 +91,11 @@ impl WhatIfPage {
         let columns = [
             Column::text("    ZONE", 10).grow(24),
             Column::number("SERVERS", 7).from(56),
-            Column::number("SPARE", 9),
-            Column::number("IN POOLS", 9),
+            Column::number("SPARE", 11),
+            Column::number("IN POOLS", 11),
         ];
 
-        let unit = caption(theme.muted("free cores/GiB")).right_aligned();
+        let unit = caption(theme.muted("free cores (c) and GiB (G)")).right_aligned();
         self.zones.focused = self.focus == Focus::Zones;
         let block = panel(theme, "Zones").title_bottom(unit);
 
@@ -196,10 +196,10 @@ impl WhatIfPage {
     }
 }
 
-/// Formats CPU and memory as `CORES/GIB`.
+/// Formats CPU and memory as `94c 915G`. A slash would read as used and total.
 fn amounts(millicores: u64, bytes: u64) -> String {
     let cores = gauge::amount(Resource::Cpu, millicores);
-    format!("{cores}/{}", gauge::amount(Resource::Memory, bytes))
+    format!("{cores}c {}G", gauge::amount(Resource::Memory, bytes))
 }
 
 fn checkbox(ctx: &Context, name: &str, is_marked: bool) -> Line<'static> {

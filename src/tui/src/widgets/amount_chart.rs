@@ -4,7 +4,7 @@ use pooldeck_model::cluster::pool_usage::Metric;
 use pooldeck_state::status::pool_usage::amount_text;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, widgets::Widget};
 
-use super::chart::{AXIS_WIDTH, Chart, bar_heights, plot_area};
+use super::chart::Chart;
 use crate::Theme;
 
 /// One series as a filled area and another as a line. Both are oldest first, and `None` is a gap.
@@ -19,58 +19,17 @@ pub struct AmountChart<'a> {
 
 impl Widget for AmountChart<'_> {
     fn render(self, area: Rect, buf: &mut Buffer) {
-        if area.width <= AXIS_WIDTH || area.height == 0 {
-            return;
-        }
-
         let peak = self.area.iter().chain(self.line).flatten().max();
         let top = axis_top(peak.copied().unwrap_or(0), self.metric.unit());
-        for (index, row) in (0..).zip(area.rows()) {
-            let label = match index {
-                0 if peak.is_some() => axis_label(self.metric, top),
-                _ if index + 1 == area.height => "0".to_owned(),
-                _ => String::new(),
-            };
-            self.theme.muted(format!("{label:>4}┤")).render(row, buf);
-        }
+        let label = peak.map_or_else(String::new, |_| axis_label(self.metric, top));
 
-        let plot = plot_area(area);
-        // An empty area says "no data", which would be wrong next to a line.
-        if self.area.iter().any(Option::is_some) || peak.is_none() {
-            let chart = Chart {
-                theme: self.theme,
-                series: &percentages(self.area, top),
-                style: self.style,
-            };
-            chart.render_plot(plot, buf);
-        }
-
-        self.render_line(top, plot, buf);
-    }
-}
-
-impl AmountChart<'_> {
-    /// Draws the line over the filled area. `top` is the value at the top of `plot`.
-    fn render_line(&self, top: u64, plot: Rect, buf: &mut Buffer) {
-        let heights = bar_heights(&percentages(self.line, top), plot.width, plot.height);
-        for (x, eighths) in (plot.x..).zip(heights) {
-            let Some(rows) = eighths.and_then(|eighths| u16::try_from(eighths.div_ceil(8)).ok())
-            else {
-                continue;
-            };
-            let Some(cell) = buf.cell_mut((x, plot.bottom() - rows)) else {
-                continue;
-            };
-
-            // A cell cannot show both, so a mostly filled one becomes the line's background.
-            let is_filled = matches!(cell.symbol(), "▅" | "▆" | "▇" | "█");
-            let style = if is_filled {
-                self.style.reversed()
-            } else {
-                Style::reset()
-            };
-            cell.set_symbol("─").set_style(style);
-        }
+        let chart = Chart {
+            theme: self.theme,
+            area: &percentages(self.area, top),
+            line: &percentages(self.line, top),
+            style: self.style,
+        };
+        chart.render_with_axis(&label, "", area, buf);
     }
 }
 

@@ -1,7 +1,6 @@
 //! A map of all servers by zone, at the highest level of detail that fits.
 //!
-//! A server is a labelled tile, a symbol, or one of several behind a symbol. In the last case the
-//! least healthy one is drawn, so a failure is visible at any scale. Every level shows CPU load.
+//! Every server has a tile with its name and CPU load. If they do not fit, it shows counts by zone.
 
 use std::ops::RangeInclusive;
 
@@ -19,35 +18,30 @@ use ratatui::{
     widgets::Widget,
 };
 
-use super::{cells, gauge, render_lines, take_bottom, text::truncate};
+use super::{cells, gauge, render_lines, take_bottom, text::truncate, zone_table};
 use crate::Theme;
 
 const MAX_LABEL_WIDTH: usize = 11;
 const MAX_LEGEND_ROWS: u16 = 4;
 /// With more servers than this, screens give the map a larger panel.
 pub const LARGE_FLEET: usize = 100;
-/// A server's symbol and its load.
-const SYMBOL_WIDTH: usize = 2;
 /// The cells of a card beside its name and gauge: the symbol, `CPU`, the amounts and the gaps.
 const CARD_TEXT_WIDTH: usize = 24;
 /// CPU load in equal steps. A full block would touch the row above.
 const LOAD_SYMBOLS: [&str; 7] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇"];
 
 /// The levels of detail, in the order in which they are tried.
-const DETAILS: [Detail; 5] = [
+const DETAILS: [Detail; 4] = [
     Detail::SpacedCard,
     Detail::Card,
     Detail::Gauge,
     Detail::Name,
-    Detail::Symbol,
 ];
 
 /// How much of each server is shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Detail {
-    /// The symbol, and the CPU load in one cell.
-    Symbol,
-    /// The same, followed by the name.
+    /// The symbol, the CPU load in one cell, and the name.
     Name,
     /// The name and a CPU gauge.
     Gauge,
@@ -61,7 +55,6 @@ impl Detail {
     /// Returns the widths that a server's tile can have, including the gap after it.
     const fn widths(self, name_width: usize) -> RangeInclusive<usize> {
         match self {
-            Self::Symbol => SYMBOL_WIDTH..=6,
             Self::Name => name_width + 4..=name_width + 10,
             Self::Gauge => name_width + 10..=name_width + 40,
             Self::Card | Self::SpacedCard => {
@@ -73,7 +66,7 @@ impl Detail {
 
     const fn height(self) -> usize {
         match self {
-            Self::Symbol | Self::Name | Self::Gauge => 1,
+            Self::Name | Self::Gauge => 1,
             Self::Card => 2,
             Self::SpacedCard => 3,
         }
@@ -92,12 +85,6 @@ struct Grid {
     column_height: usize,
     /// Whether a blank row follows each zone.
     separates_zones: bool,
-}
-
-/// Neighbouring zones that share a label, because the map has too few rows for all zones.
-struct ZoneGroup<'a> {
-    label: String,
-    servers: Vec<&'a MapServer>,
 }
 
 /// The map and its legend, without a border.
@@ -197,7 +184,6 @@ impl<'a> FleetMapView<'a> {
 
         let mut line = Line::default();
         match (grid.detail, index) {
-            (Detail::Symbol, _) => line.extend([symbol, self.load(server)]),
             (Detail::Name, _) => line.extend([symbol, self.load(server), self.name(server)]),
             (Detail::Gauge, _) => {
                 line.extend([symbol, self.name(server)]);
@@ -262,7 +248,7 @@ impl<'a> FleetMapView<'a> {
     fn grid(&self, detail: Detail, area: Rect) -> Option<Grid> {
         let zones = &self.map.zones;
         let tile_rows = usize::from(area.height) / detail.height();
-        if tile_rows == 0 || (detail >= Detail::Card && self.rows.is_empty()) {
+        if zones.is_empty() || tile_rows == 0 || (detail >= Detail::Card && self.rows.is_empty()) {
             return None;
         }
 
@@ -340,64 +326,9 @@ impl<'a> FleetMapView<'a> {
         cells(lines.len().min(grid.column_height))
     }
 
-    /// Merges neighbouring zones into at most `max_groups` groups, each sorted by pool.
-    fn zone_groups(&self, max_groups: usize) -> Vec<ZoneGroup<'a>> {
-        let zones = self.map.sorted_zones();
-        zones
-            .chunks(zones.len().div_ceil(max_groups))
-            .map(|zones| {
-                let label = match zones {
-                    [(first, _), .., (last, _)] => format!("{first}…{last}"),
-                    _ => zones[0].0.clone(),
-                };
-                let mut servers: Vec<_> = zones.iter().flat_map(|(_, servers)| *servers).collect();
-                servers.sort_by_key(|server| (server.pool.is_none(), server.pool));
-                ZoneGroup { label, servers }
-            })
-            .collect()
-    }
-
-    /// Merges neighbouring zones and servers until they fit. Returns the servers per symbol.
-    fn render_merged(&self, area: Rect, buf: &mut Buffer) -> usize {
-        let height = usize::from(area.height);
-        let groups = self.zone_groups(height);
-        let label_width = label_width(groups.iter().map(|group| &group.label));
-        let space = usize::from(area.width).saturating_sub(label_width + 1);
-        let per_row = (space / SYMBOL_WIDTH).max(1);
-
-        // Each symbol stands for as few servers as the height allows.
-        let scale = (1..=self.map.servers().count())
-            .find(|scale| {
-                let rows = groups
-                    .iter()
-                    .map(|group| group.servers.len().div_ceil(per_row * scale));
-                rows.sum::<usize>() <= height
-            })
-            .unwrap_or(1);
-
-        let mut lines = Vec::new();
-        for ZoneGroup { label, servers } in &groups {
-            for (index, row) in servers.chunks(per_row * scale).enumerate() {
-                let mut line = self.label(if index == 0 { label } else { "" }, label_width);
-                line.extend(
-                    row.chunks(scale)
-                        .filter_map(representative)
-                        .flat_map(|server| [self.symbol(server), self.load(server)]),
-                );
-                lines.push(line);
-            }
-        }
-
-        render_lines(lines, area, buf);
-        scale
-    }
-
     /// Explains the symbols that occur, most important first.
-    fn legend(&self, detail: Detail, note: Option<String>, width: u16) -> Vec<Line<'static>> {
+    fn legend(&self, detail: Detail, width: u16) -> Vec<Line<'static>> {
         let mut entries = Vec::new();
-        if let Some(note) = note {
-            entries.push(self.legend_entry(Span::default(), note));
-        }
         entries
             .extend(self.state_entries(&[(Health::Down, "down"), (Health::Degraded, "degraded")]));
         if detail < Detail::Gauge && !self.letters.is_empty() {
@@ -465,20 +396,6 @@ impl<'a> FleetMapView<'a> {
     }
 }
 
-/// Returns the least healthy of `servers`, and among equals the busiest pool member.
-fn representative<'a>(servers: &[&'a MapServer]) -> Option<&'a MapServer> {
-    // A server that is merely unavailable is not worth hiding its neighbours for.
-    servers.iter().copied().max_by_key(|server| {
-        let is_member = server.pool.is_some();
-        (
-            server.health.max(Health::Unavailable),
-            is_member,
-            server.health == Health::Ok,
-            server.cpu,
-        )
-    })
-}
-
 fn label_width<'a>(labels: impl Iterator<Item = &'a String>) -> usize {
     labels
         .map(|label| label.chars().count())
@@ -489,91 +406,25 @@ fn label_width<'a>(labels: impl Iterator<Item = &'a String>) -> usize {
 
 impl Widget for FleetMapView<'_> {
     fn render(self, mut area: Rect, buf: &mut Buffer) {
-        if area.is_empty() || self.map.zones.is_empty() {
+        if area.is_empty() || self.map.counts.is_empty() {
             return;
         }
 
-        // The legend shrinks to one row before any servers are merged.
-        let legend = self.legend(Detail::Symbol, None, area.width);
-        let legend_rows = cells(legend.len())
-            .min(area.height / 2)
-            .min(MAX_LEGEND_ROWS);
-        for rows in (legend_rows.min(1)..=legend_rows).rev() {
-            let mut map = area;
-            take_bottom(&mut map, rows);
-            let Some(grid) = DETAILS
-                .into_iter()
-                .find_map(|detail| self.grid(detail, map))
-            else {
-                continue;
-            };
-
-            // The legend can also use the rows that the servers leave.
-            let free = area.height - self.render_grid(grid, map, buf);
-            let legend = self.legend(grid.detail, None, area.width);
-            let below = take_bottom(&mut area, cells(legend.len()).min(free));
-            return render_lines(legend, below, buf);
-        }
-
+        // The symbols are useless without their legend, so it keeps its rows.
+        let legend_rows = cells(self.legend(Detail::Name, area.width).len()).min(MAX_LEGEND_ROWS);
         let mut map = area;
-        let below = take_bottom(&mut map, legend_rows.min(1));
-        let scale = self.render_merged(map, buf);
-        let note = (scale > 1).then(|| format!("worst of {scale}"));
-        render_lines(self.legend(Detail::Symbol, note, area.width), below, buf);
-    }
-}
+        take_bottom(&mut map, legend_rows);
+        let Some(grid) = DETAILS
+            .into_iter()
+            .find_map(|detail| self.grid(detail, map))
+        else {
+            return zone_table::render(self.theme, self.map, area, buf);
+        };
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_failed_server_is_visible_at_any_scale() {
-        for (servers, zones) in [
-            (6, 1),
-            (24, 2),
-            (200, 10),
-            (1000, 3),
-            (1000, 80),
-            (10_000, 900),
-        ] {
-            for failed in [0, servers / 2, servers - 1] {
-                let mut map = FleetMap {
-                    pools: vec!["web".to_owned()],
-                    ..FleetMap::default()
-                };
-                for index in 0..servers {
-                    map.zones
-                        .entry(format!("r{}", index % zones))
-                        .or_default()
-                        .push(MapServer {
-                            name: format!("s{index}"),
-                            health: if index == failed {
-                                Health::Down
-                            } else {
-                                Health::Ok
-                            },
-                            pool: Some(0),
-                            control_plane: false,
-                            shut_down: false,
-                            cpu: None,
-                        });
-                }
-                for (width, height) in [(22, 1), (22, 3), (30, 6), (90, 12)] {
-                    let mut buf = Buffer::empty(Rect::new(0, 0, width, height));
-                    FleetMapView::new(&Theme::MONO, &map).render(buf.area, &mut buf);
-                    let text: String = buf
-                        .content
-                        .iter()
-                        .map(ratatui::buffer::Cell::symbol)
-                        .collect();
-                    assert_eq!(
-                        text.replace("✕ down", "").matches('✕').count(),
-                        1,
-                        "{buf:?}"
-                    );
-                }
-            }
-        }
+        // The legend can also use the rows that the servers leave.
+        let free = area.height - self.render_grid(grid, map, buf);
+        let legend = self.legend(grid.detail, area.width);
+        let below = take_bottom(&mut area, cells(legend.len()).min(free));
+        render_lines(legend, below, buf);
     }
 }

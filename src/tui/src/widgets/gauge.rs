@@ -78,6 +78,36 @@ pub fn used_of_total(resource: Resource, ratio: Option<Ratio>, capacity: Option<
     }
 }
 
+/// Formats a capacity before and after a resize: `128→160`.
+pub fn change(resource: Resource, current: u64, planned: u64) -> String {
+    format!(
+        "{}→{}",
+        amount(resource, current),
+        amount(resource, planned)
+    )
+}
+
+/// Like [`used_of_total`], for a pool that a run may be resizing to `planned`: `72/128→160`. If that
+/// is wider than `width`, the used amount is omitted.
+pub fn pool_amounts(
+    resource: Resource,
+    ratio: Option<Ratio>,
+    capacity: Option<u64>,
+    planned: Option<u64>,
+    width: u16,
+) -> String {
+    let amounts = used_of_total(resource, ratio, capacity);
+    let Some(planned) = planned else {
+        return amounts;
+    };
+
+    let full = format!("{amounts}→{}", amount(resource, planned));
+    if capacity.is_some() && full.chars().count() <= width.into() {
+        return full;
+    }
+    change(resource, capacity.unwrap_or(0), planned)
+}
+
 /// Returns the short name of a resource and the unit of its [`amount`].
 pub const fn name_and_unit(resource: Resource) -> (&'static str, &'static str) {
     match resource {

@@ -10,6 +10,7 @@ pub mod gauge;
 pub mod input;
 pub mod table;
 pub mod text;
+mod zone_table;
 
 use ratatui::{
     buffer::Buffer,

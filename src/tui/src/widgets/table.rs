@@ -281,7 +281,7 @@ impl<K: PartialEq> KeyedTable<K> {
             .column_spacing(spacing)
             .highlight_symbol(Span::styled(MARKER, theme.accent))
             .highlight_spacing(HighlightSpacing::Always)
-            .cell_highlight_style(theme.cursor);
+            .row_highlight_style(theme.selected_row());
         if has_header {
             let titles = columns.iter().map(|column| match column.sort_arrow {
                 Some(arrow) => {
@@ -294,12 +294,8 @@ impl<K: PartialEq> KeyedTable<K> {
         }
 
         // The ratatui table holds only the visible rows, so its cursor is relative to the first.
-        let cursor = (self.focused && !self.lost).then_some((self.cursor - self.offset, 0));
-        table.render(
-            inner,
-            buf,
-            &mut TableState::new().with_selected_cell(cursor),
-        );
+        let cursor = (self.focused && !self.lost).then_some(self.cursor - self.offset);
+        table.render(inner, buf, &mut TableState::new().with_selected(cursor));
     }
 
     /// Returns the panel height that shows every row.
