@@ -289,6 +289,16 @@ fn stop_blocks_new_runs_until_cleared() {
     let refused = fleet.run("pool create web --cores 8 --memory 16GiB --yes");
     assert_eq!(refused.code, 1);
     assert!(refused.stderr.contains("were stopped by"), "{refused:?}");
+    let status = fleet.run("status").stdout;
+    assert!(
+        status.starts_with("EMERGENCY STOP: no new run starts"),
+        "{status}"
+    );
+    let preview = fleet.run("pool create web --cores 8 --plan-only").stdout;
+    assert!(
+        preview.contains("while an emergency stop is set"),
+        "{preview}"
+    );
     assert_eq!(fleet.run("resume").code, 0);
     let accepted = fleet.run("pool create web --cores 8 --memory 16GiB --yes --wait");
     assert_eq!(accepted.code, 0, "{accepted:?}");

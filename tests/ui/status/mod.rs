@@ -3,5 +3,6 @@
 mod acknowledgements;
 mod alert_hints;
 mod deadlines;
+mod resources;
 mod server_query;
 mod servers;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crossterm::event::{KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
-use pooldeck_model::inventory::enable::EnableFile;
+use pooldeck_model::{inventory::enable::EnableFile, usage::UsageScope};
 use pooldeck_planner::{ops::Plan, plan::MemberChange};
 use pooldeck_state::{
     status::FleetStatus,
@@ -85,10 +85,10 @@ impl Driver {
             }
             Effect::Submit(_) => vec![Msg::Submitted(Ok(COMMAND_KEY.to_owned()))],
             Effect::Subscribe(wanted) => {
-                let history = wanted
-                    .history
-                    .iter()
-                    .map(|it| (it.clone(), fixture::history()));
+                let history = wanted.history.iter().map(|scope| match scope {
+                    UsageScope::Requests(_) => (scope.clone(), fixture::requests()),
+                    _ => (scope.clone(), fixture::history()),
+                });
                 let output = wanted.output.get(4).map(|it| (*it, fixture::lines()));
                 let usage = wanted.pool_usage.iter().map(|(pool, range)| {
                     Msg::PoolUsage(Box::new(fixture::pool_usage::pool_usage(pool, *range)))

@@ -30,10 +30,44 @@ fn one_busy_server_among_300_is_visible() {
         row.usage.cpu = Ratio::new(if index == 130 { 95 } else { 5 }, 100);
     }
 
-    for (width, height) in [(80, 24), (120, 36), (160, 45), (240, 67)] {
+    for (width, height) in [(120, 36), (160, 45), (240, 67)] {
         let map = map(status.clone(), width, height);
-        assert_eq!(map.matches("w▇").count(), 1, "{map}");
-        assert!(map.contains("w▁") && map.contains("CPU"), "{map}");
+        assert_eq!(
+            map.matches("w▇").count() + map.matches("95%").count(),
+            1,
+            "{map}"
+        );
+    }
+}
+
+#[test]
+fn small_panel_counts_the_servers_of_each_zone() {
+    let map = map(fixture::world(), 80, 24);
+    let words: Vec<_> = map.split_whitespace().collect();
+    let text = words.join(" ");
+    assert!(
+        text.starts_with("ZONE NODES SPARE STATUS a 6 2 ▲ 1 degraded"),
+        "{map}"
+    );
+    assert!(text.contains("b 8 2 1 changing"), "{map}");
+}
+
+#[test]
+fn one_failed_server_is_visible_at_any_scale() {
+    for (servers, zones) in [(24, 2), (200, 10), (1000, 3), (1000, 80), (3000, 900)] {
+        let mut status = fixture::world();
+        let worker = status.server(&fixture::name("s04")).unwrap().clone();
+        status.servers = vec![worker; servers];
+        for (index, row) in status.servers.iter_mut().enumerate() {
+            row.name = fixture::name(&format!("s{index:04}"));
+            row.zone = Some(format!("r{}", index % zones));
+        }
+        status.servers[servers / 2].health = Health::Down;
+
+        for (width, height) in [(60, 16), (80, 24), (160, 45)] {
+            let map = map(status.clone(), width, height);
+            assert_eq!(map.replace("✕ down", "").matches('✕').count(), 1, "{map}");
+        }
     }
 }
 

@@ -4,6 +4,7 @@ mod actions;
 mod capacity;
 mod copied_command;
 pub mod driver;
+mod emergency_stop;
 pub mod fixture;
 mod fleet_map;
 mod logs;

@@ -10,8 +10,8 @@ use super::{driver::Driver, fixture};
 #[test]
 fn charts_follow_the_selection_grouping_and_range() {
     let mut ui = Driver::at("jj u");
-    ui.shows("14 used ─ 20 req").press("j j");
-    ui.shows("Charts: search").shows("2.8 used ─ 4 req");
+    ui.shows("14 used ╌ 20 req").press("j j");
+    ui.shows("Charts: search").shows("2.8 used ╌ 4 req");
     ui.press("Tab t").shows("▶ (total)").shows("store 2 11 16");
     ui.shows("24h").lacks("1h");
     assert!(ui.copy().starts_with("time,team,cpu_used_millicores"));
@@ -51,9 +51,9 @@ fn groups_can_be_sorted() {
 fn another_pool_and_an_old_sample_are_never_shown_as_current() {
     let mut ui = Driver::at("jj u Esc k");
     ui.delay().press("u").shows("Loading").deliver();
-    ui.shows("- used ─ 20 req").shows("metrics-server");
+    ui.shows("- used ╌ 20 req").shows("metrics-server");
     ui.wait(121_000).status(fixture::world());
-    ui.shows("- used ─ - req").shows("no sample in the last");
+    ui.shows("- used ╌ - req").shows("no sample in the last");
 }
 
 #[test]

@@ -26,7 +26,9 @@ fn refusal(hint: impl Into<Hint>) -> Diagnostic {
 #[test]
 fn alert_opens_the_review_of_its_remedy() {
     let mut ui = Driver::on(fixture::in_maintenance("s05", -5), "4 /expired Enter");
-    ui.shows("F reviews server return s05")
+    ui.shows("`server return s05` (press F)")
+        .lacks("`pooldeck server return")
+        .shows("F reviews server return s05")
         .press("F")
         .shows("Review")
         .wrote_nothing();

@@ -3,6 +3,7 @@
 use pooldeck_model::{
     ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, RunId, pool::drill::DrillReport,
 };
+use pooldeck_planner::plan::Action;
 use pooldeck_state::{
     run::{AnswerRequest, Reply, StepState},
     store::command::CommandKind,
@@ -263,7 +264,7 @@ fn chart_cursor_reads_past_values_and_events() {
     ui.shows("╵12:20").lacks("lost power");
     // The fixture's points at 12:36:00 and 12:36:30 are 30% and 31%.
     ui.press("[ [ [ [ [")
-        .shows("CPU 30% at 12:36")
+        .shows("CPU 30% at 12:36, requested 80%")
         .shows("x0: lost power, 2m00s");
     ui.press(&"[ ".repeat(20)).shows("CPU unknown at 12:16");
     ui.press(&"[ ".repeat(60)).shows("at 11:42");
@@ -272,4 +273,39 @@ fn chart_cursor_reads_past_values_and_events() {
     Driver::on(with_outages(1), "j Enter [ [ [ [ [")
         .shows("at 12:36")
         .lacks("lost power");
+}
+
+#[test]
+fn history_says_who_resized_a_pool_and_at_what_load() {
+    Driver::at("5 /op2 Enter")
+        .shows("op2@jump1")
+        .shows("grow web by 1 server at 71%")
+        .shows("40% memory");
+}
+
+#[test]
+fn run_with_many_phases_names_the_current_one() {
+    let status = fixture::changed(|snapshot| {
+        let run = snapshot.runs.get_mut(&RunId(12)).unwrap();
+        let steps = &mut std::sync::Arc::make_mut(&mut run.record.plan).steps;
+        let removal = [
+            Action::Gate,
+            Action::Cordon,
+            Action::Drain,
+            Action::Uncordon,
+            Action::Reboot,
+            Action::Backup,
+        ];
+        for (step, action) in steps[6..].iter_mut().zip(removal) {
+            step.action = action;
+        }
+    });
+    let mut ui = Driver::on(status, "3 Enter");
+    assert!(ui.text_at(160, 45).contains("PREFLIGHT"));
+
+    let narrow = ui.text_at(60, 24);
+    assert!(
+        narrow.contains("◐ join 18s") && !narrow.contains("PRE"),
+        "{narrow}"
+    );
 }

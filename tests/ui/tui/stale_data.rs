@@ -60,8 +60,20 @@ fn old_usage_is_dimmed_then_hidden() {
         });
         Driver::on(status, "2 /s04 Enter")
     };
-    assert!(!percentages_are_dim(&mut probed(2)));
-    assert!(percentages_are_dim(&mut probed(300)));
+
+    // The highlight of the selected row hides its style, so this moves to another one.
+    let is_dim = |seconds| {
+        let mut ui = probed(seconds);
+        let text = ui.press("Esc /s0 Enter End").text();
+        let mut lines = text.lines().zip(0..);
+        let (_, y) = lines.find(|(line, _)| line.contains("  s04 ")).unwrap();
+        let screen = ui.draw(80, 24);
+        let percent = (0..80)
+            .map(|x| &screen[(x, y)])
+            .find(|cell| cell.symbol() == "%");
+        percent.unwrap().modifier.contains(Modifier::DIM)
+    };
+    assert!(!is_dim(2) && is_dim(300));
     probed(2).shows("43%");
     probed(901).lacks("43%").shows("CPU unknown");
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 use pooldeck_model::usage::{Ratio, Utilization};
 use pooldeck_state::status::{FleetStatus, ResourceTotals, Total};
 use pooldeck_tui::Msg;
-use ratatui::layout::Position;
+use ratatui::{layout::Position, style::Modifier};
 
 use super::{driver::Driver, fixture};
 
@@ -25,7 +25,7 @@ pub fn large_pools(count: u64) -> (FleetStatus, Vec<[String; 2]>) {
     status.pools = vec![status.pools[0].clone()];
     status.pools[0].usage = Utilization::default();
 
-    let mut amounts = vec![["-/48".to_owned(), "-/188".to_owned()]];
+    let mut amounts = vec![["24→48".to_owned(), "94→188".to_owned()]];
     for index in 1..count {
         let cores = 1100 + index;
         let gib = 4700 + index;
@@ -38,6 +38,7 @@ pub fn large_pools(count: u64) -> (FleetStatus, Vec<[String; 2]>) {
             requested: gpus(12),
             allocatable: gpus(16),
             capacity: gpus(16),
+            planned: None,
         });
         status.pools.push(row);
         amounts.push([format!("{cores}/1600"), format!("{gib}/9408")]);
@@ -59,7 +60,7 @@ pub fn assert_amounts(screen: &str, amounts: &[[String; 2]]) {
 #[test]
 fn overview_shows_cores_and_gib_at_every_width() {
     let small = [
-        ["0.4/48", "8/188"],
+        ["24→48", "94→188"],
         ["0.3/36", "6/141"],
         ["41/96", "120/376"],
     ];
@@ -127,13 +128,44 @@ fn widening_removes_nothing_from_a_table() {
 }
 
 #[test]
-fn disk_chart_does_not_shorten_the_other_titles() {
-    let mut ui = Driver::on(large_pools(2).0, "j");
-    for width in [119, 120, 171] {
-        let screen = ui.text_at(width, 24);
-        assert!(screen.contains("Memory 50%, requested 50%"), "{screen}");
-        assert_eq!(screen.contains("Disk"), width == 171, "{screen}");
+fn only_a_wide_server_page_charts_the_disk() {
+    for (keys, width, has_disk) in [
+        ("jj", 240, false),
+        (":s04 Enter", 120, false),
+        (":s04 Enter", 160, true),
+    ] {
+        let screen = Driver::at(keys).text_at(width, 45);
+        assert_eq!(
+            screen.contains("╭ Disk") || screen.contains(": Disk"),
+            has_disk,
+            "{screen}"
+        );
     }
+}
+
+#[test]
+fn run_does_not_narrow_the_gauges() {
+    let row_of_web = |status| {
+        let screen = Driver::on(status, "").text();
+        screen
+            .lines()
+            .find(|line| line.contains("web PROD"))
+            .unwrap()
+            .to_owned()
+    };
+    let idle = row_of_web(fixture::changed(|snapshot| snapshot.runs.clear()));
+    assert_eq!(row_of_web(fixture::world()), idle);
+
+    let mut degraded = fixture::world();
+    degraded.pools[1].activity = degraded.pools[0].activity;
+    assert_eq!(row_of_web(degraded), idle);
+}
+
+#[test]
+fn whole_selected_row_is_highlighted() {
+    let screen = Driver::at("").draw(80, 24);
+    let is_highlighted = |x, y| screen[(x, y)].modifier.contains(Modifier::REVERSED);
+    assert!((3..78).all(|x| is_highlighted(x, 3) && !is_highlighted(x, 4)));
 }
 
 #[test]

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use pooldeck_model::usage::Ratio;
-use pooldeck_state::status::Health;
+use pooldeck_model::{BackupStatus, usage::Ratio};
+use pooldeck_state::status::{AlertKind, Health};
 use pooldeck_tui::wall::{WallEffect, WallMsg, WallView, update, view::WallPool};
 use proptest::prelude::*;
 use ratatui::style::{Color, Modifier};
 
 use super::{advance, model_with, render, text, view, view_of};
 use crate::tui::{
-    fixture::ago,
+    fixture::{self, ago},
     widths::{WIDTHS, assert_amounts, large_pools},
 };
 
@@ -75,7 +75,8 @@ fn tiles_show_cores_and_gib_at_every_width() {
         model.console = console;
 
         for width in WIDTHS {
-            let screen = text(&model, width, height);
+            // A console has no arrow.
+            let screen = text(&model, width, height).replace('>', "→");
             assert_amounts(&screen, &amounts);
             assert_eq!(
                 screen.matches("12/16 ").count(),
@@ -94,6 +95,65 @@ fn failures_have_a_solid_frame() {
     for expected in ["█ p00", "╭ p01", "█ Alerts ▀", "✕ 1 critical"] {
         assert!(text.contains(expected), "{text}");
     }
+}
+
+#[test]
+fn emergency_stop_has_a_banner_and_leaves_the_data_current() {
+    let model = model_with(view_of(&fixture::stopped()));
+    for (width, height) in [(60, 16), (80, 24), (240, 67)] {
+        let text = text(&model, width, height);
+        assert!(
+            text.contains("EMERGENCY STOP by ops1@jump1 since 12:40"),
+            "{text}"
+        );
+    }
+
+    assert!(text(&model, 240, 67).contains("◆ ON HOLD"));
+    let cells = render(&model, 240, 67).content;
+    assert!(cells.iter().any(|cell| cell.fg == Color::Green));
+}
+
+#[test]
+fn growing_pool_is_busy_and_shows_its_planned_size() {
+    let view = view();
+    assert_eq!(view.pools[0].health, Health::Changing);
+
+    let text = text(&model_with(view), 240, 67);
+    for expected in ["◐ GROWING", "/24→48 cores", "/94→188 GiB"] {
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn standing_advice_gets_no_headline() {
+    let has_headline = |status| {
+        let mut view = view_of(&status);
+        view.runs.clear();
+        let text = text(&model_with(view), 160, 45);
+        text.lines()
+            .skip_while(|line| !line.contains("╭ Alerts"))
+            .any(|line| line.contains('█'))
+    };
+
+    let mut status = fixture::changed(|snapshot| {
+        let facts = snapshot
+            .observed
+            .servers
+            .get_mut("s19")
+            .unwrap()
+            .facts
+            .as_mut();
+        facts.unwrap().backup = BackupStatus::Never {
+            since: ago(30 * 86_400),
+        };
+    });
+    assert!(has_headline(status.clone()));
+
+    status
+        .alerts
+        .retain(|alert| alert.kind == AlertKind::Backup);
+    assert_eq!(status.alerts.len(), 1);
+    assert!(!has_headline(status));
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn stale_pool_is_marked_whatever_the_clock_offset() {
             let text = text(&model, 80, 24);
             assert_eq!(
                 (text.contains("STALE 30s"), text.matches("● READY").count()),
-                (stale, if stale { 1 } else { 2 }),
+                (stale, usize::from(!stale)),
                 "{text}"
             );
         }

@@ -169,7 +169,8 @@ fn view_of_10000_servers_is_small_and_keeps_the_failure() {
     }
     status.servers[7654].health = Health::Down;
     let view = view_of(&status);
-    assert!(view.map.servers().any(|it| it.health == Health::Down));
+    let total = &view.map.merged_counts(1)[0];
+    assert_eq!((total.nodes, total.others[&Health::Down]), (10_000, 1));
     assert!(serde_json::to_string(&view).unwrap().len() < 120_000);
 }
 
@@ -197,7 +198,7 @@ fn invalid_file_is_reported_and_last_view_is_kept() {
         "[]",
         "{\"format\":\"x\"}",
         "\u{0}\u{1}",
-        "{\"format\":3}",
+        "{\"format\":4}",
     ];
     for text in cuts.chain(others.map(str::to_owned)) {
         drop(fs::remove_file(&file));
