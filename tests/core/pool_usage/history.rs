@@ -195,6 +195,6 @@ fn small_amounts_are_not_shown_as_zero() {
     let values = [Some(0), Some(1), Some(250), Some(999), Some(1500), None];
     assert_eq!(
         values.map(|it| amount_text(Metric::CpuUsed, it)),
-        ["0", "0.01", "0.25", "1.0", "1.5", "-"]
+        ["0", "0.01", "0.25", "1", "1.5", "-"]
     );
 }
