@@ -387,7 +387,7 @@ fn run_entries(run: &Run) -> Vec<TimelineEntry> {
 /// Returns ` at 46% CPU and 42% memory` for a run that adds or removes servers, if both are known.
 fn load_before_resize(run: &Run) -> Option<String> {
     let summary = &run.plan().summary;
-    if summary.before == summary.after {
+    if summary.incoming.is_empty() && summary.outgoing.is_empty() {
         return None;
     }
 
