@@ -139,6 +139,43 @@ fn only_what_people_have_set_is_inherited() {
 }
 
 #[test]
+fn taint_that_marks_a_bad_server_or_its_gpus_is_not_inherited() {
+    let spec = json!({"tolerations": [
+        {"key": "team", "operator": "Exists"},
+        {"key": "nvidia.com/gpu", "operator": "Exists"},
+    ]});
+    let fixture = fleet(&[pod("train", "s02", "1", &spec)], |nodes| {
+        let taints = ["hardware", "team", "nvidia.com/gpu"];
+        nodes[2]["spec"]["taints"] =
+            json!(taints.map(|key| json!({"key": key, "effect": "NoSchedule"})));
+    });
+
+    let plan = fixture.plan(&replace_s03(&["s04"])).unwrap();
+
+    assert_eq!(inherited(&plan), ["team:NoSchedule"]);
+    let effects = plan.summary.effects.concat();
+    assert!(
+        effects.contains("does not get these taints of s03: hardware:"),
+        "{effects}"
+    );
+}
+
+#[test]
+fn kubelet_cannot_pass_on_the_inventory_labels_of_its_server() {
+    let key = "node-restriction.kubernetes.io/pci";
+    let mut fixture = fleet(&[], |nodes| {
+        set_label(&mut nodes[2], "pooldeck", key, "true");
+    });
+    let worker = fixture.fleet.servers.get_mut("s03").unwrap();
+    worker.labels.insert(key.to_owned(), "true".to_owned());
+
+    assert_eq!(
+        inherited(&fixture.plan(&replace_s03(&["s04"])).unwrap()),
+        [""; 0]
+    );
+}
+
+#[test]
 fn inventory_of_the_successor_takes_precedence() {
     let mut fixture = fleet(&database(), |nodes| dedicate(&mut nodes[2]));
     let spare = fixture.fleet.servers.get_mut("s04").unwrap();

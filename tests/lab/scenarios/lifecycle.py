@@ -189,7 +189,7 @@ class Lifecycle(Scenario):
         self.lab.kubectl(plane, "rollout", "status", "deployment/ledger", "--timeout=60s")
         remove = ("pool", "resize", "web", "--remove", worker)
         expected = "data of 1 pod, which stays on the server: default/ledger-"
-        eventually("the preview names the volume", lambda: expected in self.lab.pooldeck(*remove, "--plan-only"), 300)
+        eventually("the preview names the volume", lambda: expected in self.lab.pooldeck(*remove, "--plan-only", "-v"), 60)
         # Data loss requires typed confirmation.
         self.assertIn("--confirm web", self.lab.pooldeck(*remove, "--yes", "--wait", code=1))
         self.assertEqual(self.ledger(plane), [("Running", worker)])

@@ -2,7 +2,7 @@
 //!
 //! A replacement takes over this role. What describes the machine or its current state does not apply
 //! to another one, and the key and value are often the only evidence of that. The rules therefore err
-//! towards leaving a label out, which a preview then reports if a workload needs it.
+//! towards leaving a label out, which a preview then reports if a workload requires it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,6 +68,14 @@ impl NodeRole {
         }
     }
 
+    /// Removes the labels and taints that mention GPUs, which a server without any must not get.
+    pub fn remove_gpu_marks(&mut self) {
+        let is_other = |key: &str, value: &str| !has_word(key, "gpu") && !has_word(value, "gpu");
+        self.labels.retain(|key, value| is_other(key, value));
+        self.taints
+            .retain(|taint| is_other(&taint.key, &taint.value));
+    }
+
     /// Returns the taints and then the labels, in kubectl's syntax.
     pub fn marks(&self) -> Vec<String> {
         let taints = self.taints.iter().map(ToString::to_string);
@@ -79,7 +87,7 @@ impl NodeRole {
 }
 
 /// Returns whether a label of the Node `name` can be part of a role, whoever has set it.
-pub fn is_role_label(name: &str, key: &str, value: &str) -> bool {
+fn is_role_label(name: &str, key: &str, value: &str) -> bool {
     if !can_be_role(key, value) {
         return false;
     }
@@ -103,7 +111,7 @@ pub fn is_role_taint(taint: &Taint) -> bool {
 }
 
 /// Returns whether a key and a value are valid, and are neither reserved nor a temporary state.
-fn can_be_role(key: &str, value: &str) -> bool {
+pub fn can_be_role(key: &str, value: &str) -> bool {
     let is_state =
         key.ends_with("not-ready") || has_word(key, STATE_WORDS) || has_word(value, STATE_WORDS);
     is_label_key(key) && is_label_value(value) && !is_reserved(key) && !is_state

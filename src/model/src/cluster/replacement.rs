@@ -14,6 +14,10 @@ use crate::{ClusterStatus, ServerName};
 /// How long a check is kept. One that found something is then repeated, and any other is dropped.
 pub const CHECK_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
 
+/// How long a preview reuses a check that has passed. Nothing watches for a new quota or policy, so
+/// this bounds the time for which a `✓` can be wrong.
+const REUSE_TIME: SignedDuration = SignedDuration::from_secs(30);
+
 /// The result of checking one workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacementCheck {
@@ -67,7 +71,7 @@ impl CheckDemand {
         self.purpose != CheckPurpose::Run
             && check.findings.is_empty()
             && !check.has_new_revision
-            && self.since.duration_since(check.at) < CHECK_LIFETIME
+            && self.since.duration_since(check.at) < REUSE_TIME
     }
 }
 
@@ -173,18 +177,18 @@ mod tests {
         use CheckPurpose::{Failure, Preview, Run};
 
         let at = Timestamp::UNIX_EPOCH;
-        let met = |check: &ReplacementCheck, minutes| {
-            let since = at + SignedDuration::from_mins(minutes);
+        let met = |check: &ReplacementCheck, seconds| {
+            let since = at + SignedDuration::from_secs(seconds);
             [Failure, Preview, Run].map(|purpose| CheckDemand::new(purpose, since).is_met_by(check))
         };
         let passed = ReplacementCheck::passed(Workload::default(), at);
         assert_eq!(met(&passed, 0), [true; 3]);
-        assert_eq!(met(&passed, 4), [true, true, false]);
-        assert_eq!(met(&passed, 5), [false; 3]);
+        assert_eq!(met(&passed, 29), [true, true, false]);
+        assert_eq!(met(&passed, 30), [false; 3]);
 
         let mut changed = passed.clone();
         changed.has_new_revision = true;
-        assert_eq!(met(&changed, 4), [false; 3]);
+        assert_eq!(met(&changed, 29), [false; 3]);
 
         let mut partial = passed.clone();
         partial.skips_eviction = true;
@@ -195,6 +199,6 @@ mod tests {
             problem: ReplacementProblem::Rejected(String::new()),
             pods: None,
         });
-        assert_eq!(met(&failed, 4), [false; 3]);
+        assert_eq!(met(&failed, 29), [false; 3]);
     }
 }

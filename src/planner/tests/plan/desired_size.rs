@@ -141,6 +141,20 @@ fn move_changes_both_pools_only_in_the_resources_that_they_name() {
 }
 
 #[test]
+fn fit_does_not_name_another_resource() {
+    let mut fleet = fleet();
+    fleet.fleet.pools.get_mut("web").unwrap().desired.memory = None;
+    let request = Resize {
+        fit: Some("4x7,1GiB".parse().unwrap()),
+        ..resize("web", "", "")
+    };
+
+    let desired = after(&fleet, request).fleet.pools["web"].desired;
+
+    assert_eq!(desired.to_string(), "32 cores, any memory");
+}
+
+#[test]
 fn resize_of_an_autoscaled_pool_does_not_name_another_resource() {
     let mut fleet = fleet();
     fleet.fleet.pools.get_mut("web").unwrap().desired.memory = None;

@@ -4,13 +4,19 @@
 
 use std::sync::Arc;
 
-use pooldeck_model::cluster::{
-    pods::{EvictablePods, NamedPod},
-    scheduling::Selector,
+use pooldeck_model::{
+    Bytes, Capacity,
+    cluster::{
+        pods::{EvictablePods, NamedPod},
+        scheduling::Selector,
+    },
 };
 use pooldeck_planner::{
     ops::{Plan, plan_again},
-    plan::{MemberChange, PlanContext, compare::regressions},
+    plan::{
+        MemberChange, PlanContext, compare::regressions, pods::risk::RemovalCosts,
+        sizing::workers::removal_order,
+    },
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 
@@ -209,6 +215,40 @@ fn previewed_worker_still_leaves_after_its_twin_has_become_emptier() {
         numbers(&change_cores(&later, "-16").unwrap().summary.outgoing),
         [1]
     );
+}
+
+#[test]
+fn automation_starts_with_a_worker_that_the_command_selects() {
+    let fixture = fleet(
+        &[
+            running((32, 128), 9),
+            running((16, 64), 0),
+            running((16, 64), 0),
+            running((24, 256), 9),
+        ],
+        &[],
+    );
+    let pool = &fixture.fleet.pools["web"];
+    let context = PlanContext {
+        fleet: &fixture.fleet,
+        observed: &fixture.observed,
+        now: now(),
+        site: &fixture.site,
+        simulates_drains: true,
+    };
+    let costs = RemovalCosts::of(&context, pool);
+    let workers: Vec<_> = pool.workload_nodes().map(|(name, _)| name).collect();
+
+    let order = removal_order(
+        &context,
+        pool,
+        &costs,
+        Capacity::new(32, Bytes(0)),
+        &workers,
+    );
+
+    let leaving = change_cores(&fixture, "-32").unwrap().policy.leaving;
+    assert!(leaving.iter().eq(order[..2].iter().copied()), "{order:?}");
 }
 
 #[test]

@@ -449,7 +449,15 @@ impl Signals<'_> {
                 {
                     return activity;
                 }
-                match self.pool {
+
+                // A server is a member before its first step starts, but has no Node yet.
+                let is_waiting_to_join = snapshot.runs.get(run).is_some_and(|run| {
+                    run.plan().policy.joining.contains(name)
+                        && run
+                            .steps_on(name)
+                            .all(|(_, progress)| progress.started_at.is_none())
+                });
+                match self.pool.filter(|_| !is_waiting_to_join) {
                     Some(pool) => member_condition(snapshot, &pool.name, name, self.fault, now),
                     None => connect_failed.unwrap_or(ServerCondition::Queued),
                 }

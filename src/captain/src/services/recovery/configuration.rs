@@ -3,7 +3,11 @@
 //! These records select code to run, hosts to connect to and the recipients of backups, and they
 //! describe every pool. A server that holds the backup must neither read nor change them.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use jiff::Timestamp;
 use pooldeck_model::{
@@ -25,7 +29,10 @@ use pooldeck_model::{
     },
     name::{ScheduleName, TokenName},
     pool::{
-        patching::PatchingSettings, schedule::Schedule, security::PoolSecurity, target::Adjustment,
+        patching::PatchingSettings,
+        schedule::Schedule,
+        security::PoolSecurity,
+        target::{Adjustment, AdjustmentKind},
     },
     text::json_bytes,
 };
@@ -129,6 +136,9 @@ pub struct PoolConfiguration {
     schedules: BTreeMap<ScheduleName, Schedule>,
     #[serde(default)]
     adjustment: Option<Adjustment>,
+    /// Set instead of `adjustment` in a backup from before store format 24.
+    #[serde(default, skip_serializing)]
+    resized_by_schedule: bool,
 }
 
 /// Omits the schedules that are out of bounds. A backup from before store format 22 can have some, and
@@ -250,11 +260,14 @@ impl PoolConfiguration {
             security: pool.security.clone(),
             schedules: pool.schedules.clone(),
             adjustment: pool.adjustment.clone(),
+            resized_by_schedule: false,
         }
     }
 
     /// Overwrites the settings of a rebuilt pool.
     pub(super) fn apply_to(self, pool: &mut Pool) {
+        let resized_by_schedule;
+
         // A destructuring assignment to `pool`, so that no field of `self` can be forgotten.
         Self {
             env: pool.env,
@@ -266,7 +279,16 @@ impl PoolConfiguration {
             security: pool.security,
             schedules: pool.schedules,
             adjustment: pool.adjustment,
+            resized_by_schedule,
         } = self;
+
+        if resized_by_schedule {
+            pool.adjustment = Some(Adjustment {
+                kind: AdjustmentKind::Scheduled,
+                base: pool.desired,
+                added_by_schedule: BTreeSet::new(),
+            });
+        }
     }
 }
 

@@ -43,11 +43,11 @@ fn may_remove(pool: &Pool, request: &Resize) -> bool {
 }
 
 /// Measures the pool's workers, unless the request leaves no choice among them.
-pub(super) fn removal_costs<'a>(
-    context: &PlanContext<'a>,
+pub(super) fn removal_costs(
+    context: &PlanContext<'_>,
     pool: &Pool,
     request: &Resize,
-) -> RemovalCosts<'a> {
+) -> RemovalCosts {
     if may_remove(pool, request) {
         RemovalCosts::of(context, pool)
     } else {
@@ -134,7 +134,7 @@ pub(super) struct Selector<'s, 'a> {
     pub request: &'a Resize,
     pub survey: &'s Survey<'a>,
     pub pod_capacity: &'s PodCapacity<'a>,
-    pub costs: &'s RemovalCosts<'a>,
+    pub costs: &'s RemovalCosts,
     /// The only workers that may leave, if the operator has already seen a selection.
     pub previewed: Option<&'s BTreeSet<ServerName>>,
 }

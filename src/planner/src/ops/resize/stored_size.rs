@@ -1,6 +1,8 @@
 //! Records a resize in the pool's sizes. Only an operator's resize changes the desired one, only in the
 //! resources that it names, and never by what a schedule has added or taken.
 
+use std::cell::OnceCell;
+
 use pooldeck_model::{
     AutomationMode, Capacity, Fleet, NodeStatus, Pool, ServerName, Size, SizeChange,
     pool::target::ResizeCause,
@@ -29,7 +31,8 @@ pub(super) fn cause(
         let node = cluster.and_then(|cluster| cluster.nodes.get(name.as_str()));
         node.is_some_and(NodeStatus::is_schedulable)
     };
-    let scaling = Scaling::new(*context, pool, Some(pod_capacity), is_schedulable);
+    let costs = OnceCell::new();
+    let scaling = Scaling::new(*context, pool, Some(pod_capacity), &costs, is_schedulable);
     let leaving: Vec<_> = pool
         .workload_nodes()
         .filter(|(name, _)| resolution.outgoing.contains(name))
@@ -81,15 +84,13 @@ fn own_after(fleet: &Fleet, resolution: &Resolution<'_>, next: &Pool) -> Capacit
 fn record_request(resolution: &Resolution<'_>, next: &mut Pool) {
     let Resolution { pool, request, .. } = *resolution;
     let after = resolution.installed_after();
-    if request.fit.is_some() {
-        return next.set_desired_size(after.into());
-    }
 
     // During a schedule, `+8` cannot count from the current capacity, which is temporary.
     let has_total = matches!(request.cores, Some(SizeChange::To(_)))
         || matches!(request.memory, Some(SizeChange::To(_)))
         || matches!(request.gpus, Some(SizeChange::To(_)));
     let base = match &resolution.totals {
+        _ if request.fit.is_some() => after.into(),
         Some(totals) if has_total || !pool.is_resized_by_schedule() => {
             totals.to_store(pool, request, after).into()
         }

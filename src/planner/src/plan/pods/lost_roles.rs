@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use pooldeck_model::{
     ClusterStatus, NodeStatus,
     cluster::{
-        node_role::{is_role_label, is_role_taint},
-        scheduling::{PodTemplate, Taint, Workload},
+        node_role::{can_be_role, is_role_taint},
+        scheduling::Workload,
     },
 };
 
@@ -88,9 +88,7 @@ fn lost_labels<'a>(
         let lost: BTreeMap<&str, &String> = node
             .labels
             .iter()
-            .filter(|&(key, value)| {
-                !kept.contains(&(key, value)) && is_role_label(name, key, value)
-            })
+            .filter(|&(key, value)| !kept.contains(&(key, value)) && can_be_role(key, value))
             .map(|(key, value)| (key.as_str(), value))
             .collect();
         if lost.is_empty() {
@@ -146,7 +144,7 @@ fn lost_taints<'a>(
             }
 
             for (template, _) in cluster.pods_on(node) {
-                if is_reserved_for(template, taint) {
+                if succession::is_reserved_for(template, taint) {
                     let workloads = dependents.entry(mark.clone()).or_default();
                     workloads.insert(&template.workload);
                 }
@@ -154,12 +152,4 @@ fn lost_taints<'a>(
         }
     }
     dependents
-}
-
-/// Returns whether a taint is meant for a pod. An agent tolerates taints only to run on every node.
-fn is_reserved_for(template: &PodTemplate, taint: &Taint) -> bool {
-    let mut tolerations = template.tolerations.iter();
-    template.is_moved()
-        && template.tolerates(taint)
-        && tolerations.any(|toleration| toleration.key.as_ref() == Some(&taint.key))
 }

@@ -13,7 +13,7 @@ use crate::plan::{
     PlanContext, format,
     procedures::succession,
     scheduler::{Cluster, NodeFate, Reason},
-    sizing::workers::removal_order,
+    sizing::{rank, workers::removal_order},
 };
 
 /// The weight of a pod that does not return as it was, blocks the drain, or asks not to be evicted.
@@ -51,11 +51,11 @@ impl RemovalCost {
 
 /// The [`RemovalCost`] of each node of a pool.
 #[derive(Debug, Default)]
-pub struct RemovalCosts<'a>(BTreeMap<&'a str, RemovalCost>);
+pub struct RemovalCosts(BTreeMap<String, RemovalCost>);
 
-impl<'a> RemovalCosts<'a> {
+impl RemovalCosts {
     /// Measures the nodes of `pool`. There are none if its cluster was not observed.
-    pub fn of(context: &PlanContext<'a>, pool: &Pool) -> Self {
+    pub fn of(context: &PlanContext<'_>, pool: &Pool) -> Self {
         let Some(status) = context.observed.pools.get(&pool.name) else {
             return Self::default();
         };
@@ -70,7 +70,7 @@ impl<'a> RemovalCosts<'a> {
                 stranded: stranded.get(name.as_str()).copied().unwrap_or(0),
                 pods: evicted.map(|(_, count)| count).sum(),
             };
-            (name.as_str(), cost)
+            (name.clone(), cost)
         });
         Self(costs.collect())
     }
@@ -164,7 +164,7 @@ impl JointRisk {
     pub fn of(
         context: &PlanContext<'_>,
         pool: &Pool,
-        costs: &RemovalCosts<'_>,
+        costs: &RemovalCosts,
         leaving: &[ServerName],
         joining: &[(&ServerName, Capacity)],
     ) -> Option<Self> {
@@ -261,7 +261,8 @@ pub(crate) fn safer_removal(
     safe.reverse();
 
     let size = pool.members.get(server)?.installed_capacity();
-    let ordered = removal_order(context, pool, size, &safe);
+    let mut ordered = removal_order(context, pool, &costs, size, &safe);
+    ordered.sort_by_key(|name| rank::distance(pool.members[*name].installed_capacity(), size));
     let name = ordered.into_iter().take(MAX_ALTERNATIVES).find(|name| {
         let risk = JointRisk::of(context, pool, &costs, std::slice::from_ref(name), &[]);
         risk.is_some_and(|risk| risk.harm == 0)

@@ -6,8 +6,11 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{
-    Pool, ServerName,
-    cluster::{node_role::NodeRole, scheduling::PodTemplate},
+    ClusterStatus, Pool, ServerName,
+    cluster::{
+        node_role::NodeRole,
+        scheduling::{PodTemplate, Taint},
+    },
 };
 
 use crate::plan::{Action, PlanContext, RunPolicy, draft::Draft, format, script::env};
@@ -48,22 +51,55 @@ pub(crate) fn inherited(
     let role = cluster.role_of(predecessor.as_str());
     let mut role = role.cloned().unwrap_or_default();
 
-    // The successor's own entry in the inventory takes precedence.
-    if let Some(server) = context.fleet.servers.get(successor) {
+    // Each server has its own entry in the inventory. The Node lists what it got from there, but a
+    // kubelet can change that list.
+    let servers = [predecessor, successor].map(|name| context.fleet.servers.get(name));
+    for server in servers.into_iter().flatten() {
         role.labels
             .retain(|key, _| !server.labels.contains_key(key));
         role.taints
             .retain(|taint| server.taints.iter().all(|own| own.id() != taint.id()));
     }
 
+    if predecessor == successor {
+        return role;
+    }
+
+    let has_gpus = context
+        .facts(successor)
+        .is_some_and(|facts| facts.capacity.gpus > 0);
+    if !has_gpus {
+        role.remove_gpu_marks();
+    }
+
+    let labels = &role.labels;
+    role.taints
+        .retain(|taint| labels.contains_key(&taint.key) || reserves_node(cluster, taint));
+
     // On another server, a label that locates a volume would let its pod start without the data.
-    if predecessor != successor && !role.labels.is_empty() {
+    if !role.labels.is_empty() {
         let templates = cluster.templates.iter();
         let volume_keys: BTreeSet<_> = templates.flat_map(PodTemplate::volume_label_keys).collect();
         role.labels
             .retain(|key, _| !volume_keys.contains(key.as_str()));
     }
     role
+}
+
+/// Returns whether a taint keeps a node for certain workloads. Any other one probably marks a bad
+/// server, and would keep all pods off its replacement.
+fn reserves_node(cluster: &ClusterStatus, taint: &Taint) -> bool {
+    // The Kubernetes documentation and JupyterHub use this key, also for a node that is idle at present.
+    let mut templates = cluster.templates.iter();
+    taint.key.ends_with("dedicated") || templates.any(|template| is_reserved_for(template, taint))
+}
+
+/// Returns whether a taint is meant for a pod. An agent tolerates taints only to run on every node.
+pub(crate) fn is_reserved_for(template: &PodTemplate, taint: &Taint) -> bool {
+    let mut tolerations = template.tolerations.iter();
+    template.is_moved()
+        && template.tolerates(taint)
+        && tolerations.any(|toleration| toleration.key.as_ref() == Some(&taint.key))
 }
 
 /// Adds a role to each step that labels a successor's Node, or a member's recreated one.
@@ -85,7 +121,21 @@ pub(crate) fn hand_over<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
             Some(name).filter(|name| cluster.former_roles.contains_key(name.as_str()))
         };
         let Some(source) = source else { continue };
-        let marks = inherited(context, pool, source, name).marks();
+        let role = inherited(context, pool, source, name);
+        let old_taints = cluster.role_of(source.as_str()).map(|old| &old.taints);
+        let omitted: Vec<_> = old_taints
+            .into_iter()
+            .flatten()
+            .filter(|taint| !role.taints.contains(taint))
+            .collect();
+        if !omitted.is_empty() {
+            let listed = format::list(omitted, LISTED_MARKS);
+            draft.summary.effects.push(format!(
+                "{name} does not get these taints of {source}: {listed}"
+            ));
+        }
+
+        let marks = role.marks();
         if marks.is_empty() {
             continue;
         }

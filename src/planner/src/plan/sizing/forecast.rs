@@ -7,6 +7,7 @@
 //! pool returns to its current size after a schedule.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
@@ -22,7 +23,12 @@ use super::{
     scaling::{self, Scaling},
     workers::{Budget, Worker},
 };
-use crate::plan::{PlanContext, config::cidr, format, pods::PodCapacity};
+use crate::plan::{
+    PlanContext,
+    config::cidr,
+    format,
+    pods::{PodCapacity, risk::RemovalCosts},
+};
 
 pub const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
@@ -58,6 +64,7 @@ pub struct Forecast<'a> {
     compatible: BTreeMap<&'a PoolName, BTreeSet<&'a ServerName>>,
     /// Covers only the pools with a schedule that requires pods to fit.
     pod_capacity: BTreeMap<&'a PoolName, PodCapacity<'a>>,
+    costs: BTreeMap<&'a PoolName, OnceCell<RemovalCosts>>,
 }
 
 impl<'a> Forecast<'a> {
@@ -91,6 +98,12 @@ impl<'a> Forecast<'a> {
                 .collect(),
             compatible,
             pod_capacity,
+            costs: context
+                .fleet
+                .pools
+                .keys()
+                .map(|name| (name, OnceCell::new()))
+                .collect(),
         }
     }
 
@@ -263,9 +276,13 @@ impl<'a> Simulation<'a> {
             now: self.time,
             ..forecast.context
         };
-        Scaling::new(context, pool, pod_capacity, |name| {
-            forecast.is_schedulable(pool, name, self.time)
-        })
+        Scaling::new(
+            context,
+            pool,
+            pod_capacity,
+            &forecast.costs[&pool.name],
+            |name| forecast.is_schedulable(pool, name, self.time),
+        )
     }
 
     /// Returns the change by which the next worker leaves `pool`.

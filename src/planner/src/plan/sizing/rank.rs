@@ -1,6 +1,7 @@
 //! The one ranking of selections.
 //!
-//! Of the selections that meet a request, the best does the least harm to workloads, then comes closest
+//! `Rank` first sets aside the selections that do not meet a request.
+//! Of those that do, the best does the least harm to workloads, then comes closest
 //! to the size, and then causes the least disruption and waste.
 
 use std::{collections::BTreeMap, ops::Add};

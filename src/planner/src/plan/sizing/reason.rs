@@ -80,5 +80,5 @@ fn compare(best: &Choice<'_>, next: &Choice<'_>) -> String {
             format::size(size)
         );
     }
-    format!("the fewest evictions: {pods}, as with {others}")
+    format!("the fewest evictions: {pods}; {others} would do as well")
 }

@@ -3,7 +3,7 @@
 //! The captain calls these functions for the present, and the forecast for each later time, so the two
 //! cannot select by different rules.
 
-use std::cmp::Reverse;
+use std::{cell::OnceCell, cmp::Reverse};
 
 use jiff::Timestamp;
 use pooldeck_model::{
@@ -14,7 +14,11 @@ use super::{
     worker_option::{self, WorkerOption},
     workers::{self, Budget, Worker, WorkerQuery},
 };
-use crate::plan::{PlanContext, pods::PodCapacity, procedures::warm};
+use crate::plan::{
+    PlanContext,
+    pods::{PodCapacity, risk::RemovalCosts},
+    procedures::warm,
+};
 
 /// Returns the sort key of the order in which pools get spares.
 ///
@@ -52,6 +56,8 @@ pub struct Scaling<'a> {
     pool: &'a Pool,
     /// Needed only if a schedule requires pods to fit.
     pod_capacity: Option<&'a PodCapacity<'a>>,
+    /// Measured when they are first needed, because that takes time in a large pool.
+    costs: &'a OnceCell<RemovalCosts>,
 }
 
 impl<'a> Scaling<'a> {
@@ -59,6 +65,7 @@ impl<'a> Scaling<'a> {
         context: PlanContext<'a>,
         pool: &'a Pool,
         pod_capacity: Option<&'a PodCapacity<'a>>,
+        costs: &'a OnceCell<RemovalCosts>,
         is_schedulable: impl Fn(&ServerName) -> bool,
     ) -> Self {
         let fleet = context.fleet;
@@ -75,6 +82,7 @@ impl<'a> Scaling<'a> {
             context,
             pool,
             pod_capacity,
+            costs,
         }
     }
 
@@ -286,7 +294,22 @@ impl<'a> Scaling<'a> {
             .filter(|name| !pool.is_control_plane(name) && is_unwanted(&pool.members[*name]))
             .filter(|name| self.reason_to_keep(name).is_none())
             .collect();
-        workers::removal_order(&self.context, pool, amount, &unwanted)
+        self.removal_order(amount, &unwanted)
+    }
+
+    /// Sorts some `workers` as [`workers::removal_order`] does.
+    pub fn removal_order(
+        &self,
+        amount: Capacity,
+        workers: &[&'a ServerName],
+    ) -> Vec<&'a ServerName> {
+        if workers.len() < 2 {
+            return workers.to_vec();
+        }
+        let costs = self
+            .costs
+            .get_or_init(|| RemovalCosts::of(&self.context, self.pool));
+        workers::removal_order(&self.context, self.pool, costs, amount, workers)
     }
 
     /// Returns why a schedule needs the worker to stay.

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::{
-    rank::{Goal, Rank},
+    rank::{Direction, Goal, Rank},
     search::{self, Decided},
     worker_option::WorkerOption,
 };
@@ -112,10 +112,14 @@ pub(super) fn order<'a>(
         .into_iter()
         .zip(movable)
         .map(|(rank, server)| {
-            // Further steps make up for a shortfall.
+            // Further removals make up for a small worker, so only one that is too large misses the amount.
+            let moved = match goal.direction {
+                Direction::Remove => server.capacity.max(goal.amount),
+                Direction::Add | Direction::Exchange => server.capacity,
+            };
             let rank = Rank {
                 shortfall: 0,
-                ..rank + goal.rank_of_total(server.capacity)
+                ..rank + goal.rank_of_total(moved)
             };
             (rank, *server)
         })

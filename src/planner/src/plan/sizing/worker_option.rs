@@ -59,7 +59,7 @@ impl<'a> WorkerOption<'a> {
         context: &PlanContext<'a>,
         pool: &Pool,
         name: &'a ServerName,
-        costs: &RemovalCosts<'_>,
+        costs: &RemovalCosts,
     ) -> Self {
         let member = &pool.members[name];
         let cluster = context.observed.pools.get(&pool.name);

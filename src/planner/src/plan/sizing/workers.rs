@@ -180,19 +180,15 @@ const fn one_step(direction: Direction, amount: Capacity) -> Goal {
 pub fn removal_order<'a>(
     context: &PlanContext<'a>,
     pool: &'a Pool,
+    costs: &RemovalCosts,
     amount: Capacity,
     workers: &[&'a ServerName],
 ) -> Vec<&'a ServerName> {
-    // The costs take time in a large pool, and automation asks at every scan.
-    if workers.len() < 2 {
-        return workers.to_vec();
-    }
-
-    let costs = RemovalCosts::of(context, pool);
-    let option = |name| WorkerOption::member(context, pool, name, &costs);
+    let candidates: BTreeSet<_> = workers.iter().collect();
+    let option = |name| WorkerOption::member(context, pool, name, costs);
     let others = pool.workload_nodes().map(|(name, _)| name);
     let fixed: Vec<_> = others
-        .filter(|name| !workers.contains(name))
+        .filter(|name| !candidates.contains(name))
         .map(option)
         .collect();
     let movable: Vec<_> = workers.iter().copied().map(option).collect();

@@ -136,7 +136,9 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 fn change(size: &mut Value, amount: Capacity, operation: fn(u64, u64) -> u64) {
     for (resource, amount) in [("cores", amount.cores.into()), ("memory", amount.memory.0)] {
         if let Some(named @ 1..) = size[resource].as_u64() {
-            size[resource] = operation(named, amount).max(1).into();
+            // A lender keeps a worker, so a size that the loan would use up stays as it is.
+            let changed = operation(named, amount);
+            size[resource] = if changed > 0 { changed } else { named }.into();
         }
     }
     size["gpus"] = operation(size["gpus"].as_u64().unwrap_or(0), amount.gpus.into()).into();

@@ -7,6 +7,7 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{
         PlanContext, Site,
+        pods::risk::RemovalCosts,
         procedures::control_planes::CONTROL_PLANES,
         sizing::workers::{addition_order, removal_order},
     },
@@ -215,7 +216,8 @@ impl Picker {
         staying.retain(|name| !removed.contains(name) && self.is_listed(name));
         staying.reverse();
 
-        removal_order(&context, pool, Capacity::default(), &staying)
+        let costs = RemovalCosts::of(&context, pool);
+        removal_order(&context, pool, &costs, Capacity::default(), &staying)
             .into_iter()
             .min_by_key(|name| context.holds_replicas(name))
     }

@@ -9,7 +9,10 @@
 
 mod calendar;
 
-use std::{cell::Cell, collections::BTreeMap};
+use std::{
+    cell::{Cell, OnceCell},
+    collections::BTreeMap,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
@@ -90,7 +93,8 @@ pub(super) fn decide<'a>(
     blockers.retain(|_, blocker| scan.now < blocker.recheck_at);
 
     let pod_capacity = PodCapacity::of(&scan.context, pool, cluster);
-    let scaling = Scaling::new(scan.context, pool, Some(&pod_capacity), |name| {
+    let costs = OnceCell::new();
+    let scaling = Scaling::new(scan.context, pool, Some(&pod_capacity), &costs, |name| {
         workers.contains_key(name)
     });
     let mut scaler = Scaler {
@@ -704,7 +708,7 @@ impl<'a> Scaler<'_, 'a> {
             .filter(is_due)
             .map(|worker| worker.name)
             .collect();
-        let order = workers::removal_order(&self.scan.context, pool, Capacity::default(), &due);
+        let order = self.scaling.removal_order(Capacity::default(), &due);
         let mut underused = underused.to_vec();
         underused[..due.len()]
             .sort_by_cached_key(|worker| order.iter().position(|name| *name == worker.name));
