@@ -81,7 +81,7 @@ async fn preview_reuses_a_passed_check_but_its_confirmation_does_not() {
         || pooldeck_client::stale_before_preview(&site.snapshot(), &request, site.sim.clock.now());
     site.submit(CommandKind::Refresh(stale())).await;
 
-    site.idle_for(Duration::from_mins(2)).await;
+    site.idle_for(Duration::from_secs(20)).await;
     add_quota(&site);
     assert!(stale().workloads_on.is_empty());
 

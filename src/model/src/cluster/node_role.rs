@@ -2,7 +2,7 @@
 //!
 //! A replacement takes over this role. What describes the machine or its current state does not apply
 //! to another one, and the key and value are often the only evidence of that. The rules therefore err
-//! towards leaving a label out, which a preview then reports if a workload requires it.
+//! towards leaving a label out. A drain's verdicts then show the pods that require it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +87,7 @@ impl NodeRole {
 }
 
 /// Returns whether a label of the Node `name` can be part of a role, whoever has set it.
-fn is_role_label(name: &str, key: &str, value: &str) -> bool {
+pub fn is_role_label(name: &str, key: &str, value: &str) -> bool {
     if !can_be_role(key, value) {
         return false;
     }
@@ -111,7 +111,7 @@ pub fn is_role_taint(taint: &Taint) -> bool {
 }
 
 /// Returns whether a key and a value are valid, and are neither reserved nor a temporary state.
-pub fn can_be_role(key: &str, value: &str) -> bool {
+fn can_be_role(key: &str, value: &str) -> bool {
     let is_state =
         key.ends_with("not-ready") || has_word(key, STATE_WORDS) || has_word(value, STATE_WORDS);
     is_label_key(key) && is_label_value(value) && !is_reserved(key) && !is_state

@@ -82,6 +82,11 @@ impl Serialize for Interval {
     }
 }
 
+/// Parses a number of cores or GPUs, or a change of one.
+pub fn parse_count<T: FromStr>(text: &str) -> Result<T, &'static str> {
+    text.parse().map_err(|_| "use a whole number, such as 8")
+}
+
 /// Returns the duration that an update sets, or `old` if it sets none.
 pub(crate) fn duration_or(new: Option<Interval>, old: SignedDuration) -> SignedDuration {
     new.map_or(old, |interval| interval.0)

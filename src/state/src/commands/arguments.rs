@@ -4,7 +4,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
-    str::FromStr,
 };
 
 use clap::{ArgGroup, Args, ValueEnum};
@@ -27,6 +26,7 @@ use pooldeck_model::{
         window::Window,
     },
     shell, suggest,
+    units::parse_count,
 };
 use pooldeck_planner::{
     ops::{self, Request},
@@ -274,11 +274,6 @@ pub struct Resize {
     /// Keep autoscaling from reversing the change before this time, such as 3d or "2027-01-11 08:00"
     #[arg(long, value_name = "TIME")]
     keep_until: Option<String>,
-}
-
-/// Parses a number of cores or GPUs, or a change of one.
-pub fn parse_count<T: FromStr>(text: &str) -> Result<T, &'static str> {
-    text.parse().map_err(|_| "use a whole number, such as 8")
 }
 
 impl Resize {

@@ -28,7 +28,6 @@ use pooldeck_planner::ops::Request;
 
 pub use self::{
     admit::{admit, admit_next, execute, permit, preview},
-    arguments::parse_count,
     authorize::Authorizer,
     groups::{TaskGroup, command_groups, flag_groups, heading_of},
     names::Names,

@@ -10,6 +10,7 @@ use pooldeck_model::{
     pool::{pool_update::AutomationUpdate, schedule::Schedule, window::Window},
     shell,
     units::Interval,
+    units::parse_count,
 };
 use pooldeck_planner::{
     ops::replace,
@@ -22,7 +23,7 @@ use pooldeck_planner::{
 
 use super::{
     Arguments, Intent, State,
-    arguments::{FitArgs, parse_count},
+    arguments::FitArgs,
     prepare::{Context, Preview},
 };
 use crate::{status::capacity::overlap, store::command::CommandKind};

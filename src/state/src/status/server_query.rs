@@ -11,11 +11,11 @@ use pooldeck_model::{
     name::natural_cmp,
     pool::labels::{LabelSelector, split_requirements},
     units::capacity::with_default_gib,
+    units::parse_count,
     usage::{Ratio, Resource},
 };
 
 use super::{FleetStatus, Health, ServerRow};
-use crate::commands::parse_count;
 
 /// The order of a list of servers. Amounts are sorted largest first, and unknown ones last.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, strum::Display)]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pooldeck_model::{
     ClusterStatus, NodeStatus,
     cluster::{
-        node_role::{can_be_role, is_role_taint},
+        node_role::{is_role_label, is_role_taint},
         scheduling::Workload,
     },
 };
@@ -88,7 +88,9 @@ fn lost_labels<'a>(
         let lost: BTreeMap<&str, &String> = node
             .labels
             .iter()
-            .filter(|&(key, value)| !kept.contains(&(key, value)) && can_be_role(key, value))
+            .filter(|&(key, value)| {
+                !kept.contains(&(key, value)) && is_role_label(name, key, value)
+            })
             .map(|(key, value)| (key.as_str(), value))
             .collect();
         if lost.is_empty() {

@@ -15,10 +15,7 @@ use pooldeck_planner::{
     ops::{Create, Request, Resize},
     plan::procedures::endpoint::EndpointRequest,
 };
-use pooldeck_state::{
-    commands,
-    status::{FleetStatus, ServerRow},
-};
+use pooldeck_state::status::{FleetStatus, ServerRow};
 
 use super::{FieldError, Focus, Picker};
 use crate::widgets::input::TextInput;
@@ -254,7 +251,7 @@ fn parse_count(input: &TextInput) -> Result<Option<SizeChange<u32>>, Diagnostic>
     let Some(text) = size_text(input) else {
         return Ok(None);
     };
-    commands::parse_count(text)
+    pooldeck_model::units::parse_count(text)
         .map(Some)
         .map_err(|hint| Diagnostic::invalid_input(format!("invalid number `{text}`"), hint))
 }
