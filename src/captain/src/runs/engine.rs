@@ -419,7 +419,7 @@ impl Engine {
         };
 
         let started_at = timeout_start(run, &progress, job.verb).unwrap_or(now);
-        add_hold_env(&mut step, run, now.duration_since(started_at));
+        add_hold_env(&mut step, run, started_at, now);
         if let Some(pool) = &run.plan().pool
             && let Some(status) = state.snapshot.observed.servers.get(&target.name)
             && let Some(report) = &status.sources
@@ -555,13 +555,15 @@ fn quorum_check(
     })
 }
 
-/// Passes the remaining timeout and the last progress message to a gate, a wait for pods or a drain.
-fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
+/// Passes the remaining timeout, the last progress message and the time since the run's last disturbance
+/// to a gate, a wait for pods or a drain.
+fn add_hold_env(step: &mut Step, run: &Run, started_at: Timestamp, now: Timestamp) {
     if !matches!(step.effect(), NodeEffect::Holds | NodeEffect::Evicts) {
         return;
     }
 
-    let remaining = i64::from(step.timeout_s) - waited.as_secs();
+    let remaining = i64::from(step.timeout_s) - now.duration_since(started_at).as_secs();
+    let quiet = now.duration_since(run.last_disturbance().unwrap_or(now));
     let reported = run
         .progress_of(step.id)
         .and_then(|progress| progress.waiting_for.clone());
@@ -570,6 +572,7 @@ fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
         ("REMAINING", remaining.to_string()),
         ("REPORTED", reported.unwrap_or_default()),
         ("UNNEEDED", unneeded.to_owned()),
+        ("QUIET_MS", quiet.as_millis().to_string()),
     ]));
 }
 

@@ -14,6 +14,7 @@
 //! | `SKIPPED` | The nodes that the run leaves out. Their DaemonSet pods need not be available. |
 //! | `REPORT_GATES` | The final check does not wait for the pool's own gates. |
 //! | `FORCED`, `UNNEEDED` | An operator has opened this gate, or its whole batch was skipped. |
+//! | `QUIET_MS` | The milliseconds since a step of the run last changed something that pods depend on |
 //! | `PASSED_RUNS` | The earlier runs that are still open. The final check deletes the state of all others. |
 
 mod availability;
@@ -22,6 +23,7 @@ mod hold;
 mod observer;
 pub mod pool_gates;
 pub mod recovery;
+mod stability;
 pub(crate) mod state;
 
 use std::time::Duration;
@@ -33,6 +35,7 @@ use self::{
     availability::Shortfall,
     observer::{Observation, Observer},
     pool_gates::PoolGates,
+    stability::{Disturbances, FINAL_WINDOW, GATE_WINDOW},
     state::GateState,
 };
 use crate::{
@@ -47,10 +50,8 @@ use crate::{
 /// How long an open gate counts, so that a run that is resumed later checks again.
 const VALIDITY: SignedDuration = SignedDuration::from_mins(1);
 
-/// The pauses after which an open gate is observed again. Controllers take a moment to report what the
-/// previous batch has disrupted, and a crashing pod is briefly Ready.
-const GATE_PAUSES: &[Duration] = &[Duration::from_secs(5)];
-const FINAL_PAUSES: &[Duration] = &[Duration::from_secs(5), Duration::from_secs(4)];
+/// The longest time between two observations of a stability window.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// How many workloads and closed gates a result names.
 const MAX_REPORTED_WORKLOADS: usize = 12;
@@ -89,12 +90,20 @@ pub(crate) async fn apply(context: &Context<'_>) -> Result<(), StepError> {
             .log("no gate of this run has recorded the available pods, so all pods are expected");
     }
 
+    // The pool's own gates can depend on a server that runs no pod, such as a host of Ceph.
+    let pool_gates = PoolGates::new(context);
+    let is_first = !is_final && state.opened.is_none();
+    let has_disturbed_workloads =
+        !state.are_nodes_idle || !drains.evicted.is_empty() || !pool_gates.is_empty();
+
     let mut gate = Gate {
         context,
         is_final,
-        pool_gates: PoolGates::new(context),
+        is_first,
+        has_disturbed_workloads,
+        was_closed: !variables.text("REPORTED").is_empty(),
+        pool_gates,
         observer: Observer::new(context, &state, &drains),
-        is_first: !is_final && state.opened.is_none(),
         observation: Observation::default(),
         closed_gates: Vec::new(),
     };
@@ -118,6 +127,9 @@ pub(crate) async fn apply(context: &Context<'_>) -> Result<(), StepError> {
     let findings = gate.findings(is_final);
     let observation = gate.observation;
     let mut state = state.clone();
+    if !is_final && (is_first || state.are_nodes_idle) {
+        state.are_nodes_idle = stability::is_batch_idle(api, variables).await?;
+    }
     state.open(context, &observation.counts, findings).await?;
     if !is_final {
         context.log(format!("the gate for {} is open", variables.text("BATCH")));
@@ -137,11 +149,19 @@ pub(crate) async fn apply(context: &Context<'_>) -> Result<(), StepError> {
 }
 
 /// One attempt of a gate or of the final check.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of an attempt"
+)]
 struct Gate<'a> {
     context: &'a Context<'a>,
     is_final: bool,
     /// The run has disrupted nothing yet.
     is_first: bool,
+    /// The run has changed a node that a workload may depend on.
+    has_disturbed_workloads: bool,
+    /// This attempt or an earlier one had to wait.
+    was_closed: bool,
     pool_gates: PoolGates<'a>,
     observer: Observer<'a>,
     /// The latest state of the workloads.
@@ -159,6 +179,7 @@ impl Gate<'_> {
                 return Ok(());
             }
 
+            self.was_closed = true;
             let waiting = hold::describe(&reasons);
             if hold::has_time(self.context.variables, self.context.waited()) {
                 hold::pause(self.context, waiting).await?;
@@ -173,20 +194,16 @@ impl Gate<'_> {
         }
     }
 
-    /// Returns what the gate waits for. It is empty only if there was nothing for some seconds.
+    /// Returns what the gate waits for. It is empty only if there was nothing until the end of the
+    /// stability window.
     async fn lasting_reasons(&mut self) -> Result<Vec<String>, StepError> {
-        let pauses = match (self.is_first, self.is_final) {
-            (true, _) => &[],
-            (false, false) => GATE_PAUSES,
-            (false, true) => FINAL_PAUSES,
-        };
-
         let mut reasons = self.reasons().await?;
-        for pause in pauses {
-            if reasons.is_empty() {
-                self.context.api.sleep(*pause).await;
-                reasons = self.reasons().await?;
-            }
+        let mut remaining = self.remaining_window();
+        while reasons.is_empty() && !remaining.is_zero() {
+            let pause = remaining.min(MAX_PAUSE);
+            self.context.api.sleep(pause).await;
+            remaining = remaining.saturating_sub(pause);
+            reasons = self.reasons().await?;
         }
 
         // A Job's result would be outdated by the time that the other gates open.
@@ -200,6 +217,31 @@ impl Gate<'_> {
         }
         self.closed_gates = self.pool_gates.closed_by_jobs().await?;
         Ok(self.closed_gates.clone())
+    }
+
+    /// Returns how much longer the latest observation must stay true for the gate to open.
+    fn remaining_window(&self) -> Duration {
+        if self.is_first {
+            return Duration::ZERO;
+        }
+
+        // Whatever held the gate has recovered only since the previous observation.
+        let window = if self.is_final {
+            FINAL_WINDOW
+        } else {
+            GATE_WINDOW
+        };
+        if self.was_closed {
+            return window;
+        }
+
+        let Context { api, variables, .. } = *self.context;
+        let since_change = Duration::from_millis(variables.number("QUIET_MS")) + api.elapsed();
+        let disturbances = Disturbances {
+            since_change: self.has_disturbed_workloads.then_some(since_change),
+            last_start: self.observation.last_start,
+        };
+        disturbances.remaining(window, api.now())
     }
 
     /// Returns the workloads and the gates on objects that hold the step now.

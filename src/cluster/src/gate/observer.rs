@@ -5,10 +5,12 @@ use std::{
     time::Duration,
 };
 
+use jiff::Timestamp;
 use pooldeck_model::cluster::{scheduling::Workload, unavailable_workload::Replicas};
 
 use super::{
     availability::{self, Shortfall},
+    stability,
     state::{AvailablePods, GateState},
 };
 use crate::{
@@ -31,6 +33,8 @@ pub struct Observation {
     pub counts: BTreeMap<Workload, Replicas>,
     /// Those with the fewest available pods come first.
     pub shortfalls: Vec<Shortfall>,
+    /// See [`stability::last_start`]. Only an attempt's first observation covers all namespaces.
+    pub last_start: Option<Timestamp>,
 }
 
 impl Observation {
@@ -131,7 +135,17 @@ impl<'a> Observer<'a> {
         for shortfall in open.take(MAX_DIAGNOSED) {
             shortfall.cause = self.cause(&shortfall.workload, &jobs).await?;
         }
-        Ok(Observation { counts, shortfalls })
+
+        let previous_gate = self.state.opened.as_ref().map(|opened| opened.at);
+        Ok(Observation {
+            counts,
+            shortfalls,
+            last_start: stability::last_start(
+                &pods,
+                self.drains,
+                previous_gate.unwrap_or_default(),
+            ),
+        })
     }
 
     /// Counts the Deployments, `StatefulSet`s and `DaemonSet`s.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `opened` | `RUN STEP UNIX_TIME` of the gate that opened last |
 //! | `available` | A line `WORKLOAD PREVIOUS MOST` for each workload |
+//! | `idle` | `true` if the nodes of all batches ran only network daemons |
 //! | `stopped` | The pods that a shutdown has stopped |
 //! | `result` | The findings of that gate, as JSON |
 
@@ -33,6 +34,8 @@ pub struct GateState {
     /// `None` until a gate of this run has opened. The other fields are then empty.
     pub opened: Option<Opening>,
     pub available: BTreeMap<Workload, AvailablePods>,
+    /// See [`is_batch_idle`](super::stability::is_batch_idle). It covers the batches of all gates so far.
+    pub are_nodes_idle: bool,
     pub stopped: Vec<StoppedPod>,
     /// `None` if they cannot be read.
     pub findings: Option<Vec<GateFinding>>,
@@ -86,6 +89,7 @@ impl GateState {
                 .lines()
                 .filter_map(parse_available)
                 .collect(),
+            are_nodes_idle: map.get("idle") == "true",
             stopped: StoppedPod::parse_all(map.get("stopped")),
             findings: serde_json::from_str(map.get("result")).ok(),
             map,
@@ -135,6 +139,7 @@ impl GateState {
 
         self.map.set("opened", opened);
         self.map.set("available", join_lines(available));
+        self.map.set("idle", self.are_nodes_idle.to_string());
         self.map.set("stopped", StoppedPod::to_text(&self.stopped));
         self.map
             .set("result", serde_json::json!(self.findings).to_string());

@@ -9,5 +9,5 @@ pub mod labels;
 pub mod ready;
 pub mod remove;
 pub mod smoke_test;
-mod startup;
+pub mod startup;
 pub mod verify_pool;

@@ -18,6 +18,9 @@ use crate::{
 
 pub const SYSTEM_NAMESPACE: &str = "kube-system";
 
+/// The namespaces of kube-proxy and the CNIs, as in their upstream manifests.
+pub const PLATFORM_NAMESPACES: [&str; 3] = [SYSTEM_NAMESPACE, "kube-flannel", "calico-system"];
+
 const QUICK_POLL: Duration = Duration::from_millis(250);
 const SLOW_POLL: Duration = Duration::from_secs(1);
 

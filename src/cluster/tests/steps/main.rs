@@ -13,5 +13,6 @@ mod previous_release;
 mod replace_first;
 mod replacements;
 mod smoke_test;
+mod stability;
 mod startup;
 mod stopped_pods;

@@ -74,6 +74,26 @@ impl Step {
         matches!(self.effect(), NodeEffect::PowersOff | NodeEffect::PowersOn)
     }
 
+    /// Returns whether the step can affect running pods, so that a gate must watch them for a while
+    /// afterwards. The others only inspect, change where new pods may start, or clean a server whose
+    /// containers have stopped.
+    pub const fn may_disturb_pods(&self) -> bool {
+        !matches!(
+            self.action,
+            Action::Gate
+                | Action::VerifyWorkloads
+                | Action::VerifyPool
+                | Action::RetestNode
+                | Action::VerifyNode
+                | Action::AwaitPods
+                | Action::Cordon
+                | Action::Uncordon
+                | Action::Clean
+                | Action::VerifyClean
+                | Action::Release
+        )
+    }
+
     /// Returns whether the step drains its node.
     pub fn evicts(&self) -> bool {
         self.effect() == NodeEffect::Evicts

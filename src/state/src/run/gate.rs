@@ -102,6 +102,14 @@ impl Run {
             .all(|name| self.reverted.contains_key(name) || self.left.contains(name))
     }
 
+    /// Returns when the last step that [may have disturbed pods](Step::may_disturb_pods) ended.
+    pub fn last_disturbance(&self) -> Option<Timestamp> {
+        self.progress()
+            .filter(|(step, _)| step.may_disturb_pods())
+            .filter_map(|(_, progress)| progress.ended_at)
+            .max()
+    }
+
     /// Returns each time at which an operator forced this gate, wait for pods or node test.
     pub fn force_times(&self, step: &Step) -> impl Iterator<Item = Timestamp> {
         let forces = self.answers.iter().filter(|answer| {

@@ -22,7 +22,7 @@ use pooldeck_model::STARTUP_TAINT;
 
 use super::{
     gpus,
-    startup::{self, SYSTEM_NAMESPACE, Wait},
+    startup::{self, PLATFORM_NAMESPACES, Wait},
 };
 use crate::{
     Check, StepError,
@@ -45,7 +45,6 @@ const SYSTEM_POD_LABELS: [&str; 3] = [
     "app=flannel",
     "tier=control-plane",
 ];
-const SYSTEM_POD_NAMESPACES: [&str; 3] = [SYSTEM_NAMESPACE, "kube-flannel", "calico-system"];
 
 /// The test pod tolerates these taints, but they keep ordinary pods off the node. The node controller
 /// removes them at its next check, which it makes every five seconds (`--node-monitor-period`).
@@ -159,7 +158,7 @@ impl<'a> SmokeTest<'a> {
                     .api
                     .pods(PodQuery::on_node(self.node).with_labels(labels))
                     .await?;
-                pods.retain(|pod| SYSTEM_POD_NAMESPACES.contains(&pod.namespace.as_str()));
+                pods.retain(|pod| PLATFORM_NAMESPACES.contains(&pod.namespace.as_str()));
                 let Some(unready) = startup::unready(&pods).next() else {
                     break;
                 };
