@@ -42,7 +42,7 @@ apply() {
         until reason=$(check); do
             [ "$(uptime_seconds)" -lt "$deadline" ] ||
                 fail "not Ready 5 min after the reboot: $reason" "check \`journalctl -b -u kubelet\` on $POOLDECK_NODE"
-            sleep 2
+            sleep 1
         done
         return 0
     fi

@@ -76,6 +76,8 @@ const MAX_IDENTICAL_FAILURES: usize = 3;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Delays between reconnection attempts. The last one repeats.
 const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
+/// Delay between reconnection attempts during a planned reboot, whose node is out of service meanwhile.
+const REBOOT_RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an inconclusive check runs before the step is rescheduled.
 const MAX_CHECK_ATTEMPTS: u32 = 3;
 /// How often etcd is inspected before a step refuses to stop a member. The previous member may
@@ -803,7 +805,12 @@ impl StepTask {
             return Some(self.failed(error.into()));
         }
 
-        let pause = RECONNECT_BACKOFF_SECS[outage.attempts.min(RECONNECT_BACKOFF_SECS.len() - 1)];
+        let backoff = RECONNECT_BACKOFF_SECS[outage.attempts.min(RECONNECT_BACKOFF_SECS.len() - 1)];
+        let mut pause = Duration::from_secs(backoff);
+        if self.step.effect() == NodeEffect::Reboots {
+            pause = pause.min(REBOOT_RECONNECT_INTERVAL);
+        }
+
         outage.attempts += 1;
         // Do not log a single transient failure.
         if outage.attempts == 2 {
@@ -827,7 +834,7 @@ impl StepTask {
             Ordering::Relaxed,
         );
 
-        sleep(Duration::from_secs(pause)).await;
+        sleep(pause).await;
         None
     }
 
@@ -868,7 +875,13 @@ impl StepTask {
             return failed;
         }
 
-        let mut delay = RETRY_INTERVAL;
+        // After a planned reboot, the next attempt waits for the node, and so can start at once.
+        let has_rebooted = self.step.effect() == NodeEffect::Reboots && self.was_disconnected();
+        let mut delay = if has_rebooted {
+            Duration::ZERO
+        } else {
+            RETRY_INTERVAL
+        };
         let mut occurrences = 0;
         if reason.kind == ErrorKind::StepFailed {
             let earlier = self.earlier_failures.iter();
