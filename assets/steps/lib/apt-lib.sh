@@ -160,6 +160,9 @@ $apt_unavailable" 'run `apt-get update` on the server, and fix its sources or pr
     apt_restore_holds
     fail "$(packages_error "failed to install $wanted")" "check /var/log/apt/term.log on the server$holds_hint"
 }
+apt_prefetch() {
+    apt_private 600 "downloading $*" --download-only install --allow-downgrades --allow-change-held-packages "$@"
+}
 # Holds the packages in held_before again: apt releases a package before dpkg runs, even if dpkg then fails.
 # If that fails too, as on a full disk, sets holds_hint to the remedy.
 apt_restore_holds() {
@@ -211,6 +214,10 @@ apt_upgrade() {
     # This can restart services, so it cannot be part of `refresh`, which also runs before a drain.
     apt_recover
     apt_get 3000 'upgrading packages' -o Dir::Etc::Preferences="$apt_upgrade_pins" --with-new-pkgs upgrade
+}
+apt_prefetch_upgrade() {
+    apt_get 600 'downloading the updates' \
+        -o Dir::Etc::Preferences="$apt_upgrade_pins" --download-only --with-new-pkgs upgrade
 }
 apt_pending() {
     simulation=$(apt-get -q --simulate -o Dir::Etc::Preferences="$apt_upgrade_pins" --with-new-pkgs upgrade) || return

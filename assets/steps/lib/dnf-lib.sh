@@ -116,6 +116,8 @@ dnf_install() {
     [ -z "${expired_repository:-}" ] || ! dnf_rejects_signature "$@" || fail_if_key_expired
     retry_later "$install_error" "${install_hint:-check /var/log/dnf.log on the server}"
 }
+# dnf keeps downloads beside a repository's package list, which no later step may trust. So this does nothing.
+dnf_prefetch() { :; }
 # dnf_rejects_signature ARGUMENT...: whether only the signature check fails. Nothing is installed.
 dnf_rejects_signature() {
     dnf_private 600 'checking the signatures' --downloadonly --nogpgcheck "$@" &&
@@ -150,6 +152,10 @@ dnf_refresh() {
 }
 dnf_upgrade() {
     run_logged 3000 'upgrading packages' "$PACKAGE_LOG" dnf -y --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" upgrade
+}
+dnf_prefetch_upgrade() {
+    run_logged 600 'downloading the updates' "$PACKAGE_LOG" \
+        dnf -y --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" --downloadonly upgrade
 }
 # check-update exits with 100 if there are upgrades.
 dnf_pending() {

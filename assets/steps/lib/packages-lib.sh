@@ -13,9 +13,11 @@
 #                                 download is too slow for that
 #   available NAME                prints `VERSION SPEC` for each version in the added repositories
 #   install SPEC...               takes missing dependencies from the host's sources
+#   prefetch SPEC...              downloads what `install` would, into a cache that outlasts the step
 #   hold, is_held                 keeps routine upgrades away from HELD_PACKAGES
 #   release                       reverts everything except the installed packages
 #   refresh, upgrade, pending     OS updates from the host's sources, except NOT_UPGRADED
+#   prefetch_upgrade              downloads what `upgrade` would
 #   read_sources                  adds the host's sources to the private ones, and fails if any is unavailable
 #   outdated                      like `pending`, but from the private package lists
 #   candidate NAME                prints the version that an upgrade would install
@@ -97,6 +99,12 @@ refresh_host_sources() {
     packages refresh ||
         retry_later "$(packages_error 'failed to fetch the package lists')" \
             "check the package sources and proxy on $POOLDECK_SERVER"
+}
+
+# download_ahead prefetch|prefetch_upgrade ARGUMENT...: shortens the time for which a node is drained. A failure is not
+# an error, because the installation downloads whatever is missing, and can add the sources of dependencies.
+download_ahead() {
+    packages "$@" || packages_error 'warning: the packages will be downloaded after the drain'
 }
 
 # Starts without repositories, so that no key or package list of an earlier attempt is trusted.

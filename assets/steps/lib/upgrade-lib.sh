@@ -23,7 +23,6 @@ upgrade_packages() {
     # shellcheck disable=SC2086 # one word per package
     [ -z "$specs" ] || packages install $specs
     packages hold
-    packages_end
 }
 
 # Sets selected_spec to the containerd.io package of an upgrade. POOLDECK_CONTAINERD is `default`, or a version with an

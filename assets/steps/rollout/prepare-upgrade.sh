@@ -1,9 +1,9 @@
 # shellcheck shell=sh
-# Installs kubeadm POOLDECK_VERSION on a node and pulls that version's images. Restarts nothing.
+# Installs kubeadm POOLDECK_VERSION on a node, and downloads that version's packages and images. Restarts nothing.
 # The images are those of the cluster's own ClusterConfiguration, which may differ from the pool's sources if it was
 # adopted. POOLDECK_KEEPS_KUBERNETES=1 skips that.
-# With POOLDECK_CONTAINERD, it checks that the repository has that version. It also pulls POOLDECK_FLANNEL_IMAGES.
-# POOLDECK_UPDATES_OS=1: checks that the server's own package sources respond, which update-os.sh requires.
+# With POOLDECK_CONTAINERD, it downloads that version. It also pulls POOLDECK_FLANNEL_IMAGES.
+# POOLDECK_UPDATES_OS=1: checks that the server's own package sources respond, and downloads the updates.
 # include: containerd-lib packages-lib rollout-lib sources-lib upgrade-lib
 needs_proxy() { true; }
 work=/run/pooldeck/prepare-upgrade
@@ -21,13 +21,13 @@ apply() {
     rm -rf "$work"
     mkdir -p "$work"
     # A missing package must fail now, not when the node is drained.
-    if [ -n "${POOLDECK_CONTAINERD:-}" ]; then
-        open_kubernetes_repository
-        select_containerd_upgrade
-        packages_end
+    if [ -n "${POOLDECK_CONTAINERD:-}" ] || [ -z "${POOLDECK_KEEPS_KUBERNETES:-}" ]; then prepare_packages; fi
+    if [ -n "${POOLDECK_UPDATES_OS:-}" ]; then
+        refresh_host_sources
+        download_ahead prefetch_upgrade
     fi
-    [ -z "${POOLDECK_UPDATES_OS:-}" ] || refresh_host_sources
-    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || { install_kubeadm; pull_images; }
+
+    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || pull_images
     pull_flannel
     finish_pulls
     rm -rf "$work"
@@ -35,7 +35,30 @@ apply() {
     set_marker "pulled-$POOLDECK_RUN"
 }
 
-install_kubeadm() {
+# Finds every package of the upgrade, installs kubeadm, and downloads the others.
+prepare_packages() {
+    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || require_upgradable_host
+    open_kubernetes_repository
+    later_specs=
+    if [ -n "${POOLDECK_CONTAINERD:-}" ]; then
+        select_containerd_upgrade
+        later_specs=${selected_spec:?}
+    fi
+    if [ -z "${POOLDECK_KEEPS_KUBERNETES:-}" ]; then
+        for package in kubelet kubectl; do
+            packages_select "$package" "${POOLDECK_VERSION#v}-"
+            later_specs="$later_specs ${selected_spec:?}"
+        done
+        upgrade_packages kubeadm
+    fi
+
+    # This comes last, because some hosts empty the package cache after each installation.
+    # shellcheck disable=SC2086 # one word per package
+    download_ahead prefetch $later_specs
+    packages_end
+}
+
+require_upgradable_host() {
     for program in kubeadm kubelet kubectl; do
         packages owns "$(command -v "$program")" ||
             fail "$program was not installed by a package" \
@@ -45,9 +68,6 @@ install_kubeadm() {
     [ -n "${POOLDECK_CONTAINERD:-}" ] || ! has containerd || containerd_is_compatible ||
         fail "Kubernetes $POOLDECK_VERSION needs containerd $POOLDECK_CONTAINERD_MIN, not $(containerd_version)" \
             'cancel the run and create a new plan'
-    open_kubernetes_repository
-    for package in kubelet kubectl; do packages_select "$package" "${POOLDECK_VERSION#v}-"; done
-    upgrade_packages kubeadm
 }
 
 # With registry credentials, only the kubelet can pull them.

@@ -2,7 +2,7 @@
 # Upgrades the kubelet and kubectl of a drained node to POOLDECK_VERSION. Irreversible.
 # Facts: `kubeadm upgrade node` rewrites /var/lib/kubelet/config.yaml from the kubelet-config ConfigMap, but keeps the
 # kubelet's flags and drop-ins. It is skipped on adopted nodes, whose file may have been edited.
-# include: rollout-lib sources-lib upgrade-lib
+# include: packages-lib rollout-lib sources-lib upgrade-lib
 needs_proxy() { true; }
 work=/run/pooldeck/upgrade
 
@@ -36,6 +36,7 @@ ${kubeadm_errors:?}" 'see `pooldeck run logs`, fix the cause and resume the run'
     fi
     open_kubernetes_repository
     upgrade_packages kubelet kubectl
+    packages_end
     restrict_kubelet_files
     restart_kubelet ||
         fail "kubelet $POOLDECK_VERSION did not start: $reason" \

@@ -107,7 +107,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             let preferences = call.option("Dir::Etc::Preferences");
             let preferences = preferences.and_then(|path| root.read(path));
             let names = packages.upgradable(&preferences.unwrap_or_default());
-            if !call.has("--simulate") {
+            if !call.has("--simulate") && !call.has("--download-only") {
                 for name in &names {
                     install(name, packages, root)?;
                 }

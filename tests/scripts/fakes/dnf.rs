@@ -62,6 +62,7 @@ pub(super) fn dnf(call: &Call, system: &mut System, root: &Root) -> Option<Reply
         }
         ["check-update"] if upgradable.is_empty() => Reply::ok(),
         ["check-update"] => Reply::exit(100, upgradable.join(".x86_64\n") + ".x86_64\n"),
+        ["upgrade"] if call.has("--downloadonly") => Reply::ok(),
         ["upgrade", ref names @ ..] => {
             upgradable.retain(|name| names.is_empty() || names.contains(&name.as_str()));
             for name in upgradable {

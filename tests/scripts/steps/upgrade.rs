@@ -125,6 +125,18 @@ fn prepare_pulls_the_images_and_restarts_nothing_after_any_fault() {
 }
 
 #[test]
+fn prepare_downloads_the_kubelet_but_can_do_without() {
+    let download = "apt-get --download-only kubelet=1.37.3-1.1 kubectl=1.37.3-1.1";
+    let mut host = worker();
+    host.reply(download, Reply::error("E: Unmet dependencies"));
+
+    host.execute(&worker_step("prepare-upgrade")).assert_done();
+
+    assert!(host.called(download));
+    assert_eq!(host.system.packages.installed["kubelet"], "1.36.8-1.1");
+}
+
+#[test]
 fn prepare_refuses_a_repository_without_the_kubelet() {
     let mut host = worker();
     let available = &mut host.system.packages.available;

@@ -113,6 +113,7 @@ fn preparation_of_an_os_update_finds_a_failed_source_and_installs_nothing() {
     host.attempt(&prepare).assert_done();
     assert_eq!(host.system.packages, before);
     assert!(!host.called("dpkg --configure"));
+    assert!(host.called("apt-get --download-only upgrade"));
 }
 
 #[test]
