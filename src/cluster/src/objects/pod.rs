@@ -67,6 +67,8 @@ pub struct Pod {
     pub readiness: Readiness,
     /// The last that its kubelet has reported. Unlike `readiness`, it stays when the node is lost.
     pub containers_ready: bool,
+    /// When the oldest of its running containers started, by the clock of its node.
+    pub running_since: Option<Timestamp>,
     pub is_unschedulable: bool,
     /// A running container has yet to pass its startup probe.
     pub is_probing: bool,
@@ -167,6 +169,7 @@ impl Pod {
             readiness: Readiness::of(status),
             containers_ready: condition(status, "ContainersReady")
                 .is_some_and(|ready| ready.status == "True"),
+            running_since: containers(status).filter_map(running_since).min(),
             is_unschedulable: condition(status, "PodScheduled")
                 .is_some_and(|scheduled| scheduled.reason.as_deref() == Some("Unschedulable")),
             is_probing: containers(status).any(is_probing),
@@ -344,6 +347,11 @@ fn condition<'a>(status: &'a PodStatus, name: &str) -> Option<&'a api::PodCondit
 fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     let lists = [&status.init_container_statuses, &status.container_statuses];
     lists.into_iter().flatten().flatten()
+}
+
+fn running_since(container: &ContainerStatus) -> Option<Timestamp> {
+    let running = container.state.as_ref()?.running.as_ref()?;
+    Some(running.started_at.as_ref()?.0)
 }
 
 fn is_probing(container: &ContainerStatus) -> bool {

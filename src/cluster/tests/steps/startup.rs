@@ -1,6 +1,6 @@
 //! The steps that wait for a new node and its pods, and how steps report a rejected write.
 
-use pooldeck_cluster::api::{EtcdMember, RefusedBy, Write};
+use pooldeck_cluster::api::{ApiError, EtcdMember, RefusedBy, Write};
 use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_planner::steps::ClusterStep::{self, AwaitGpus, AwaitReady, SmokeTest, VerifyPool};
 use serde_json::{Value, json};
@@ -366,6 +366,34 @@ fn rejected_write_quotes_the_api_server() {
         );
         assert!(error.hint.unwrap().contains("webhook"), "{step:?}");
     }
+}
+
+#[test]
+fn node_test_does_not_trust_the_status_of_pods_from_before_the_reboot() {
+    let running_since = |time: Value| json!([{"state": {"running": {"startedAt": time}}}]);
+    let mut cluster = Cluster::new();
+    cluster.cordon(NODE);
+    cluster.add_pod("kube-flannel/flannel-1", "DaemonSet/flannel")["status"]["containerStatuses"] =
+        running_since(json!("2025-01-01T00:00:00Z"));
+    let step = step(SmokeTest).with("REBOOTED", "1");
+
+    let seconds_until_test = |mut cluster: Cluster| {
+        cluster.fail("CreateTestPod", ApiError::Superseded);
+        cluster.apply(&step);
+        assert!(cluster.requested("CreateTestPod"));
+        cluster.seconds()
+    };
+
+    // The node's clock may be wrong, so the wait ends even if the status never changes.
+    assert_eq!(seconds_until_test(cluster.clone()), 10);
+
+    cluster.before("sleep", move |cluster| {
+        if cluster.seconds() >= 2 {
+            cluster.edit("Pod", "flannel-1")["status"]["containerStatuses"] =
+                running_since(json!(cluster.now));
+        }
+    });
+    assert_eq!(seconds_until_test(cluster), 2);
 }
 
 #[test]

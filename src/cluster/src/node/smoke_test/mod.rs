@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `TEST` | Tells apart several tests of one node in a run |
 //! | `SYSTEM_PODS` | The test first waits for the node's CNI, kube-proxy and control-plane pods. |
+//! | `REBOOTED` | The node has rebooted since its cordon, so those pods must have started again. |
 //! | `GPUS` | The node must also advertise that many GPUs. |
 //! | `LOCAL_PEER` | CoreDNS on the node itself serves if no other node has a replica. |
 //! | `THOROUGH` | It also tests what else an ordinary pod needs. |
@@ -18,6 +19,7 @@ mod traffic;
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use pooldeck_model::STARTUP_TAINT;
 
 use super::{
@@ -26,9 +28,9 @@ use super::{
 };
 use crate::{
     Check, StepError,
-    api::{ClusterRead, NodeChange, PodQuery, TestPod},
+    api::{ApiResult, ClusterRead, NodeChange, PodQuery, TestPod},
     context::Context,
-    objects::Node,
+    objects::{Node, Pod},
     variables::Variables,
 };
 
@@ -38,6 +40,11 @@ const PASSED_ANNOTATION: &str = "pooldeck/smoke-tested";
 
 /// How long each wait of the test lasts without progress.
 const STALL_LIMIT: Duration = Duration::from_secs(90);
+
+/// How long a kubelet may take to report its pods after it has reported a new boot. A wrong clock makes
+/// the test wait this long.
+const STALE_STATUS_LIMIT: Duration = Duration::from_secs(10);
+const STALE_STATUS_POLL: Duration = Duration::from_millis(250);
 
 /// The labels of the upstream manifests. Other `DaemonSet`s are left to the workload gate.
 const SYSTEM_POD_LABELS: [&str; 3] = [
@@ -81,7 +88,15 @@ pub async fn apply(context: &Context<'_>) -> Result<(), StepError> {
     let name = variables.node();
     let test = SmokeTest::new(context);
 
-    context.own_node().await?;
+    let cordoned_at = context
+        .own_node()
+        .await?
+        .and_then(|node| node.cordoned_at());
+    if let Some(cordoned_at) = cordoned_at
+        && variables.flag("REBOOTED")
+    {
+        test.await_status_of_new_boot(cordoned_at).await?;
+    }
     if variables.flag("SYSTEM_PODS") {
         test.await_system_pods().await?;
     }
@@ -148,6 +163,27 @@ impl<'a> SmokeTest<'a> {
             self.test_thoroughly(&pod).await?;
         }
         self.await_removal_of_readiness_taints().await
+    }
+
+    /// Waits until no system pod is Ready with containers from before the reboot.
+    ///
+    /// After a quick reboot, the pods keep their old status for a moment. A test pod that starts then
+    /// finds no network, and the kubelet tries again only after 10 to 15 seconds.
+    async fn await_status_of_new_boot(&self, cordoned_at: Timestamp) -> ApiResult<()> {
+        let is_stale = |pod: &Pod| {
+            PLATFORM_NAMESPACES.contains(&pod.namespace.as_str())
+                && pod.is_ready()
+                && pod.running_since.is_some_and(|since| since < cordoned_at)
+        };
+
+        while self.api.elapsed() < STALE_STATUS_LIMIT {
+            let pods = self.api.pods(PodQuery::on_node(self.node)).await?;
+            if !pods.iter().any(is_stale) {
+                break;
+            }
+            self.api.sleep(STALE_STATUS_POLL).await;
+        }
+        Ok(())
     }
 
     async fn await_system_pods(&self) -> Result<(), StepError> {

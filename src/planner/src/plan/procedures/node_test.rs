@@ -50,6 +50,11 @@ fn variables(
         ("LOCAL_PEER", "1".to_owned()),
     ]));
 
+    let mut own_steps = builder.steps.iter().filter(|step| step.target == *name);
+    if own_steps.any(|step| step.action == Action::Reboot) {
+        variables.extend(env::env([("REBOOTED", "1".to_owned())]));
+    }
+
     // GPUs that were missing before the run have a fault of their own, and must not block it.
     let node = context.node(pool, name);
     let installed = pool
