@@ -210,7 +210,7 @@ fn classify(error: Diagnostic) -> CliError {
     }
 }
 
-/// Sets or clears the emergency stop, and lists the automatic runs that it halts or releases.
+/// Sets or clears the emergency stop, and lists the runs that it halts or releases.
 fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
     ctx.require_writable()?;
     if ctx.global.api.is_none() {
@@ -237,8 +237,10 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
     }
 
     for run in snapshot.runs.values() {
-        let is_affected = run.is_open() && run.rollback.is_none() && run.record.by.is_automatic();
-        if !is_affected {
+        // A plain stop lets an operator's run finish.
+        let is_advancing = run.is_open() && run.rollback.is_none() && run.paused.is_none();
+        let is_exempt = snapshot.stop.is_some() && snapshot.stop_of(run).is_none();
+        if !is_advancing || is_exempt {
             continue;
         }
 

@@ -34,7 +34,13 @@ fn wait_exits_when_the_run_needs_an_operator() {
         }
         let create = "pool create web --cores 8 --memory 32GiB --yes --no-wait";
         assert_eq!(fleet.run(create).code, 0);
-        assert_eq!(fleet.run(pause).code, 0);
+        let paused = fleet.run(pause);
+        assert_eq!(paused.code, 0);
+        assert_eq!(
+            paused.stderr.contains("run 1 is halted"),
+            pause.starts_with("stop"),
+            "{paused:?}"
+        );
         let output = fleet.run("run show 1 --wait");
         assert_eq!(output.code, 3, "{output:?}");
         let stderr = output.stderr.replace(&store_flag(&output.stderr), "");
