@@ -10,6 +10,24 @@ from harness.lab import IMAGES, eventually
 FIRST, SECOND = "s03", "s04"
 HOST, GONE = IMAGES.split(":")[0], f"{IMAGES}/shop:1"
 
+# On any server but the first, it exits after the drain has accepted it.
+CRASHES_ELSEWHERE = f"""
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{name: late}}
+spec:
+  selector: {{matchLabels: {{app: late}}}}
+  template:
+    metadata: {{labels: {{app: late}}}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: late
+          image: {IMAGES}/busybox:1
+          command: [sh, -c, 'test $NODE != {FIRST} || exec sleep 3600; sleep 8; exit 1']
+          env: [{{name: NODE, valueFrom: {{fieldRef: {{fieldPath: spec.nodeName}}}}}}]
+"""
+
 
 class Results(HealthScenario):
     servers = 4
@@ -77,13 +95,39 @@ class Results(HealthScenario):
         self.k("delete", "deployment", "shop")
         self.await_healthy(90)
 
-    def test_5_lost_direct_routes_are_restored(self):
+    def test_5_replacement_that_crashes_after_it_was_ready_is_noticed(self):
+        self.lab.pooldeck("pool", "set", "web", "--gate-timeout", "20s", "--yes")
+        self.k("cordon", SECOND)
+        self.k("create", "-f", "-", stdin=CRASHES_ELSEWHERE)
+        self.k("rollout", "status", "deployment/late", "--timeout=120s")
+        self.k("uncordon", SECOND)
+
+        before = self.boot_id(SECOND)
+        self.lab.pooldeck("pool", "reboot", "web", "--server", FIRST, "--server", SECOND, "--yes", "--confirm", "web", "--no-wait")
+        eventually("the run pauses", lambda: self.lab.json("run", "show", self.last_run(), code=None)["state"] == "paused", 240, 3)
+        self.assertIn("default/Deployment/late", self.lab.pooldeck("run", "show", self.last_run(), code=None))
+        self.assertEqual(self.boot_id(SECOND), before)
+        self.lab.pooldeck("run", "cancel", self.last_run(), "--yes", "--wait", code=None)
+
+        # No reboot follows this drain, so only the final check's own window can notice the crash.
+        self.k("cordon", SECOND)
+        self.k("delete", "pods", "-l", "app=late")
+        self.k("rollout", "status", "deployment/late", "--timeout=120s")
+        self.k("uncordon", SECOND)
+        output = self.go("server", "maintain", FIRST, "--until", "1h", "--reason", "test", code=1)
+        self.assertIn("default/Deployment/late did not recover", output)
+
+        self.k("delete", "deployment", "late")
+        self.go("server", "return", FIRST)
+        self.await_healthy(90)
+
+    def test_6_lost_direct_routes_are_restored(self):
         self.lab.sh(FIRST, "ip route | awk '$2 == \"via\" && $1 != \"default\" { print $1 }' | xargs -n 1 ip route delete")
         self.await_cause(FIRST, "routes to the pods of the other nodes are missing")
         self.go("server", "repair", FIRST)
         self.await_healthy()
 
-    def test_6_webhook_with_a_url_that_hangs(self):
+    def test_7_webhook_with_a_url_that_hangs(self):
         self.lab.sh("s01", f"iptables -I OUTPUT -d {HOST} -p tcp --dport 9443 -j DROP")
         rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
         webhook = {"name": "pods.example.org", "clientConfig": {"url": f"https://{HOST}:9443"}, "rules": [rule]}

@@ -365,3 +365,34 @@ async fn restart_reaches_every_healthy_member_without_a_drain() {
     );
     site.assert_consistent();
 }
+
+#[tokio::test(start_paused = true)]
+async fn run_continues_soon_after_a_slow_server_is_back() {
+    for boot_seconds in [60, 63, 66, 69] {
+        let site = TestSite::uniform(&[("web", 2)], 0);
+        let captain = site.captain();
+        let server = &site.workers("web")[0];
+        let before = boot_ids(&site);
+        let request = super::results::reboot(std::slice::from_ref(server));
+        let run = site.start(request).await;
+
+        site.wait_until("the server goes down", |_| {
+            rebooted_since(&site, &before).pop()
+        })
+        .await;
+        let back_at = site.sim.clock.now() + Duration::from_secs(boot_seconds);
+        site.sim.machine(server, |host| host.up_from = back_at);
+        site.expect_success(run).await;
+
+        let run = site.run(run);
+        let mut steps = run.progress();
+        let (_, reboot) = steps
+            .find(|(step, _)| step.action == Action::Reboot)
+            .unwrap();
+
+        // A simulated connection takes five seconds to time out.
+        let delay = reboot.ended_at.unwrap().duration_since(back_at);
+        assert!(delay.as_secs() < 7, "{boot_seconds} s: {delay:#}");
+        captain.abort();
+    }
+}

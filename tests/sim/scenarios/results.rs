@@ -297,3 +297,24 @@ async fn gate_that_opened_without_a_captain_is_repeated() {
         site.expect_success(run).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn rolling_reboot_waits_for_no_window_that_has_passed() {
+    let (site, workers) = start().await;
+    for server in site.control_planes(POOL) {
+        let slow = ScriptFault::Slow(20);
+        (site.sim).inject_fault(&server, "uncordon", ScriptVerb::Apply, slow, 2);
+    }
+
+    let run = site.start(reboot(&workers[..2])).await;
+    site.expect_success(run).await;
+
+    let run = site.run(run);
+    let checks = run
+        .progress()
+        .filter(|(step, _)| step.is_gate() || step.action == Action::VerifyWorkloads);
+    for (step, progress) in checks {
+        let took = progress.ended_at.unwrap() - progress.started_at.unwrap();
+        assert!(took.get_seconds() < 3, "{}: {took}", step.action.name());
+    }
+}

@@ -102,9 +102,7 @@ impl<'a> Observer<'a> {
                     .map(|replicas| (job.workload.clone(), replicas)),
             );
         }
-        if is_final {
-            self.discount_restarted(&mut counts, &pods);
-        }
+        self.discount_restarted(&mut counts, &pods);
 
         // The state is missing if it was deleted, or if every gate was skipped.
         let mut before = self.state.available.clone();
@@ -198,9 +196,7 @@ impl<'a> Observer<'a> {
             .map(Pod::replaced_by)
             .chain(self.state.available.keys().cloned());
         let mut followed: Vec<_> = workloads.filter(availability::is_counted_by_pods).collect();
-        if self.context.variables.flag("FINAL") {
-            followed.extend(self.drains.evicted.keys().cloned());
-        }
+        followed.extend(self.drains.evicted.keys().cloned());
         self.namespaces = Some(
             followed
                 .into_iter()
@@ -267,9 +263,10 @@ impl<'a> Observer<'a> {
             .filter(|pod| pod.is_ready() && !pod.is_healthy(now));
 
         for pod in restarted {
-            // An older pod may have been crashing before the run, when it was counted too.
+            // A pod that was crashing before the run may have been counted then too.
             let workload = pod.replaced_by();
-            let is_replacement = self.drains.evicted.contains_key(&workload)
+            let before = self.drains.evicted.get(&workload);
+            let is_replacement = before.is_some_and(|before| before.healthy > 0)
                 && self
                     .drains
                     .started

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::{
     gate::{final_check, gate},
-    harness::{Cluster, NODE, Step},
+    harness::{Cluster, NODE, Status, Step},
 };
 
 fn gate_of_node() -> Step {
@@ -30,9 +30,16 @@ fn after_first_gate(pods: &[(&str, &str)]) -> Cluster {
 
 /// Returns a cluster in which the run has evicted a pod of `shop/page`, whose replacement is `page-2`.
 fn after_eviction() -> Cluster {
+    after_eviction_of(3)
+}
+
+/// Like [`after_eviction`], for a workload that had this many `healthy` pods.
+fn after_eviction_of(healthy: u32) -> Cluster {
     let mut cluster = after_first_gate(&[]);
-    cluster.add_drain_record("7", NODE, "workload shop/Deployment/page 3 0\ndone\n");
-    cluster.add_pod("shop/page-2", "Deployment/page");
+    let now = cluster.now;
+    let record = format!("started {now}\nworkload shop/Deployment/page {healthy} 0\ndone\n");
+    cluster.add_drain_record("7", NODE, &record);
+    cluster.add_pod("shop/page-2", "Deployment/page")["metadata"]["creationTimestamp"] = json!(now);
     cluster
 }
 
@@ -132,6 +139,21 @@ fn replacement_that_crashes_soon_after_it_was_ready_closes_the_gate_and_degrades
 
     let outcome = cluster.execute(&final_check().with("QUIET_MS", "30000"));
     assert_eq!(outcome.workloads().len(), 1);
+}
+
+#[test]
+fn replacement_between_two_crashes_closes_the_gate_unless_it_was_crashing_before() {
+    for (healthy_before, status) in [(3, Status::Retry), (0, Status::Done)] {
+        let mut cluster = after_eviction_of(healthy_before);
+        let now = cluster.now;
+        cluster.edit("Pod", "page-2")["status"]["containerStatuses"] = json!([{
+            "state": {"running": {"startedAt": now}},
+            "lastState": {"terminated": {"exitCode": 1, "startedAt": now, "finishedAt": now}},
+        }]);
+
+        let outcome = cluster.attempt(&gate_of_node().with("STEP", "2"));
+        assert_eq!(outcome.status, status, "{outcome:#?}");
+    }
 }
 
 #[test]

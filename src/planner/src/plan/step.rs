@@ -74,11 +74,10 @@ impl Step {
         matches!(self.effect(), NodeEffect::PowersOff | NodeEffect::PowersOn)
     }
 
-    /// Returns whether the step can affect running pods, so that a gate must watch them for a while
-    /// afterwards. The others only inspect, change where new pods may start, or clean a server whose
-    /// containers have stopped.
+    /// Returns whether pods may still react to the step when it ends, so that a gate must watch them for
+    /// a while.
     pub const fn may_disturb_pods(&self) -> bool {
-        !matches!(
+        let only_inspects = matches!(
             self.action,
             Action::Gate
                 | Action::VerifyWorkloads
@@ -86,12 +85,22 @@ impl Step {
                 | Action::RetestNode
                 | Action::VerifyNode
                 | Action::AwaitPods
-                | Action::Cordon
-                | Action::Uncordon
-                | Action::Clean
-                | Action::VerifyClean
-                | Action::Release
-        )
+        );
+        let only_affects_new_pods = matches!(self.action, Action::Cordon | Action::Uncordon);
+
+        // The reset has stopped all containers of the server.
+        let follows_reset = matches!(
+            self.action,
+            Action::Clean | Action::VerifyClean | Action::Release
+        );
+
+        // These end ten seconds after their restart of the kubelet, which is longer than any gate watches.
+        let outlasts_its_change = matches!(
+            self.action,
+            Action::UpgradeKubelet | Action::UpgradeContainerd
+        );
+
+        !(only_inspects || only_affects_new_pods || follows_reset || outlasts_its_change)
     }
 
     /// Returns whether the step drains its node.
