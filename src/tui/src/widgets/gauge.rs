@@ -11,7 +11,7 @@ use super::cells;
 use crate::Theme;
 
 /// A bar beside a figure is omitted if it would be shorter than this.
-const MIN_BAR_WIDTH: u16 = 3;
+pub const MIN_BAR_WIDTH: u16 = 3;
 
 /// Returns `■■■■····`. The bar is empty only at 0% and full only from 100%.
 pub fn bar(theme: &Theme, percent: u64, width: u16, style: Style) -> Line<'static> {

@@ -269,8 +269,10 @@ impl<'a> Tile<'a> {
         let is_compact = area.height <= USAGE_ROWS + 2;
         let bar_width = if is_compact { free } else { width };
         let mut bar = match percent {
-            Some(percent) => gauge::bar(theme, percent, bar_width, style),
-            None => Line::default(),
+            Some(percent) if bar_width >= gauge::MIN_BAR_WIDTH => {
+                gauge::bar(theme, percent, bar_width, style)
+            }
+            _ => Line::default(),
         };
 
         let amounts = self.amounts(resource, usage, width);
