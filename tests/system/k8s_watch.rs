@@ -8,7 +8,7 @@ use pooldeck_external::{
     ssh::Transport,
 };
 use pooldeck_model::{
-    AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos, pool::labels::PoolScheduling,
+    AutomationSettings, Cni, FlannelRelease, Pool, Repos, Size, pool::labels::PoolScheduling,
 };
 use secrecy::SecretString;
 
@@ -32,7 +32,7 @@ async fn watch_reports_closed_ssh_connection() {
     let api = KubeApi::new(Arc::clone(&ssh));
     let pool = Pool {
         name: "web".parse().unwrap(),
-        desired: Capacity::default(),
+        desired: Size::default(),
         control_planes: 1,
         endpoint: pooldeck_model::Endpoint::Hosts,
         adopted: false,
