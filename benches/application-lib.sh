@@ -1,10 +1,10 @@
 # shellcheck shell=bash
 # The application that runs while the create benchmarks reboot the workers. The caller sets `lab`.
 
-# deploy_application CONTROL_PLANE REPLICAS: starts a web server on each worker, and returns when all are Ready.
+# deploy_application CONTROL_PLANE REPLICAS: starts a Deployment of web servers, and returns when all are Ready.
 deploy_application() {
-  local kubectl=("${lab:?}" exec "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf)
-  "${kubectl[@]}" create -f - >/dev/null <<END
+  local admin=("${lab:?}" exec "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf)
+  "${admin[@]}" create -f - >/dev/null <<END
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: page}
@@ -20,5 +20,5 @@ spec:
           command: [sh, -c, 'trap exit TERM; httpd -f & wait']
           readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}
 END
-  "${kubectl[@]}" rollout status deployment/page --timeout=120s >/dev/null
+  "${admin[@]}" rollout status deployment/page --timeout=120s >/dev/null
 }
