@@ -104,6 +104,13 @@ refresh_host_sources() {
 # download_ahead prefetch|prefetch_upgrade ARGUMENT...: shortens the time for which a node is drained. A failure is not
 # an error, because the installation downloads whatever is missing, and can add the sources of dependencies.
 download_ahead() {
+    # The kubelet evicts pods from 85%, and all nodes download at once.
+    used=$(df --output=pcent /var/cache 2>/dev/null | tr -dc 0-9)
+    if [ "${used:-100}" -gt 75 ]; then
+        say 'the disk is nearly full, so the packages will be downloaded after the drain'
+        return 0
+    fi
+
     packages "$@" || packages_error 'warning: the packages will be downloaded after the drain'
 }
 

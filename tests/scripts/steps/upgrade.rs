@@ -128,12 +128,25 @@ fn prepare_pulls_the_images_and_restarts_nothing_after_any_fault() {
 fn prepare_downloads_the_kubelet_but_can_do_without() {
     let download = "apt-get --download-only kubelet=1.37.3-1.1 kubectl=1.37.3-1.1";
     let mut host = worker();
+    host.root().install_command("/usr/bin/df");
+    host.reply("df", Reply::lines(["Use%", " 40%"]));
     host.reply(download, Reply::error("E: Unmet dependencies"));
 
     host.execute(&worker_step("prepare-upgrade")).assert_done();
 
     assert!(host.called(download));
     assert_eq!(host.system.packages.installed["kubelet"], "1.36.8-1.1");
+}
+
+#[test]
+fn prepare_downloads_no_packages_to_a_nearly_full_disk() {
+    let mut host = worker();
+    host.root().install_command("/usr/bin/df");
+    host.reply("df", Reply::lines(["Use%", " 80%"]));
+
+    host.execute(&worker_step("prepare-upgrade")).assert_done();
+
+    assert!(!host.called("apt-get --download-only"));
 }
 
 #[test]

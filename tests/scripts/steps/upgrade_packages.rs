@@ -107,6 +107,8 @@ fn preparation_of_an_os_update_finds_a_failed_source_and_installs_nothing() {
     host.root().write("/var/lib/dpkg/updates/0000", "");
     let before = host.system.packages.clone();
 
+    host.root().install_command("/usr/bin/df");
+    host.reply("df", Reply::lines(["Use%", " 40%"]));
     fail_once(&mut host, "apt-get update");
     host.attempt(&prepare)
         .assert_stopped("failed to fetch the package lists");

@@ -23,7 +23,8 @@ pub(super) const PREPARE_UPGRADE: StepSpec = StepSpec {
     description: "Check that the new packages exist, and download what needs no restart",
     label: "preparing",
     hint: "check the server's package sources and, for an upgrade, that the repository and the registry have the new version",
-    timeout_s: 1800,
+    // Includes 20 minutes for the downloads that the step can do without.
+    timeout_s: 3000,
     after: &[Action::CheckControlPlane],
     ..StepSpec::new(
         script!("rollout", "prepare-upgrade"),
