@@ -318,3 +318,19 @@ async fn rolling_reboot_waits_for_no_window_that_has_passed() {
         assert!(took.get_seconds() < 3, "{}: {took}", step.action.name());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn final_check_outlasts_the_reboot_of_a_busy_node() {
+    let (site, workers) = start().await;
+    let run = site.start(reboot(&workers[..1])).await;
+    site.expect_success(run).await;
+
+    let run = site.run(run);
+    let ended_at = |action| {
+        let mut steps = run.progress();
+        let (_, progress) = steps.find(|(step, _)| step.action == action).unwrap();
+        progress.ended_at.unwrap()
+    };
+    let watched = ended_at(Action::VerifyWorkloads).duration_since(ended_at(Action::Reboot));
+    assert!(watched.as_secs() >= 9, "{watched:#}");
+}

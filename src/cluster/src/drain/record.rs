@@ -106,7 +106,16 @@ impl Record {
         let mut all = Self::default();
         for record in records {
             all.started = all.started.into_iter().chain(record.started).min();
-            all.evicted.extend(record.evicted);
+            for (workload, mut baseline) in record.evicted {
+                // A later drain may have found the workload already damaged. A Job's baseline also
+                // has its successes, which belong to the same moment.
+                if let Some(other) = all.evicted.get(&workload)
+                    && !workload.is_job()
+                {
+                    baseline.healthy = baseline.healthy.max(other.healthy);
+                }
+                all.evicted.insert(workload, baseline);
+            }
             all.interrupted.extend(record.interrupted);
         }
         all

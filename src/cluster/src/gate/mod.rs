@@ -14,6 +14,7 @@
 //! | `SKIPPED` | The nodes that the run leaves out. Their DaemonSet pods need not be available. |
 //! | `REPORT_GATES` | The final check does not wait for the pool's own gates. |
 //! | `FORCED`, `UNNEEDED` | An operator has opened this gate, or its whole batch was skipped. |
+//! | `CHANGED_NODES` | The nodes that the run takes out of service |
 //! | `QUIET_MS` | The milliseconds since a step of the run last changed something that pods depend on |
 //! | `PASSED_RUNS` | The earlier runs that are still open. The final check deletes the state of all others. |
 
@@ -28,7 +29,7 @@ pub(crate) mod state;
 
 use std::time::Duration;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::cluster::unavailable_workload::GateFinding;
 
 use self::{
@@ -127,8 +128,8 @@ pub(crate) async fn apply(context: &Context<'_>) -> Result<(), StepError> {
     let findings = gate.findings(is_final);
     let observation = gate.observation;
     let mut state = state.clone();
-    if !is_final && (is_first || state.are_nodes_idle) {
-        state.are_nodes_idle = stability::is_batch_idle(api, variables).await?;
+    if is_first {
+        state.are_nodes_idle = stability::are_nodes_idle(api, variables).await?;
     }
     state.open(context, &observation.counts, findings).await?;
     if !is_final {
@@ -197,11 +198,15 @@ impl Gate<'_> {
     /// Returns what the gate waits for. It is empty only if there was nothing until the end of the
     /// stability window.
     async fn lasting_reasons(&mut self) -> Result<Vec<String>, StepError> {
+        // Listing a large cluster takes seconds, and its first results are as old as its start.
+        let api = self.context.api;
+        let (elapsed, observed_at) = (api.elapsed(), api.now());
         let mut reasons = self.reasons().await?;
-        let mut remaining = self.remaining_window();
+
+        let mut remaining = self.remaining_window(elapsed, observed_at);
         while reasons.is_empty() && !remaining.is_zero() {
             let pause = remaining.min(MAX_PAUSE);
-            self.context.api.sleep(pause).await;
+            api.sleep(pause).await;
             remaining = remaining.saturating_sub(pause);
             reasons = self.reasons().await?;
         }
@@ -219,8 +224,9 @@ impl Gate<'_> {
         Ok(self.closed_gates.clone())
     }
 
-    /// Returns how much longer the latest observation must stay true for the gate to open.
-    fn remaining_window(&self) -> Duration {
+    /// Returns how much longer the latest observation must stay true for the gate to open. It began at
+    /// `observed_at`, which was `elapsed` after the start of the attempt.
+    fn remaining_window(&self, elapsed: Duration, observed_at: Timestamp) -> Duration {
         if self.is_first {
             return Duration::ZERO;
         }
@@ -235,13 +241,13 @@ impl Gate<'_> {
             return window;
         }
 
-        let Context { api, variables, .. } = *self.context;
-        let since_change = Duration::from_millis(variables.number("QUIET_MS")) + api.elapsed();
+        let quiet_before = Duration::from_millis(self.context.variables.number("QUIET_MS"));
+        let since_change = quiet_before + elapsed;
         let disturbances = Disturbances {
             since_change: self.has_disturbed_workloads.then_some(since_change),
             last_start: self.observation.last_start,
         };
-        disturbances.remaining(window, api.now())
+        disturbances.remaining(window, observed_at)
     }
 
     /// Returns the workloads and the gates on objects that hold the step now.

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use crate::{
     api::{ApiResult, ClusterRead, PodQuery},
     drain::record::Record,
-    node::startup::PLATFORM_NAMESPACES,
+    node::startup::is_network_daemon,
     objects::Pod,
     variables::Variables,
 };
@@ -62,21 +62,16 @@ pub fn last_start(pods: &[Pod], drains: &Record, previous_gate: Timestamp) -> Op
         .max()
 }
 
-/// Returns whether the nodes of a gate's batch run only what serves their own pods, such as the CNI and
-/// kube-proxy. Any other pod may serve the whole pool, like a storage daemon or an API server.
-pub async fn is_batch_idle(api: &dyn ClusterRead, variables: Variables<'_>) -> ApiResult<bool> {
-    for node in variables.words("BATCH") {
+/// Returns whether the nodes that the run changes have only the CNI and kube-proxy, which serve their own
+/// node. Any other pod may serve the whole pool, like a storage daemon or a load balancer.
+pub async fn are_nodes_idle(api: &dyn ClusterRead, variables: Variables<'_>) -> ApiResult<bool> {
+    let nodes = variables.words("CHANGED_NODES");
+    for node in &nodes {
         let pods = api.pods(PodQuery::on_node(node)).await?;
         let mut running = pods.iter().filter(|pod| !pod.phase.has_ended());
         if !running.all(is_network_daemon) {
             return Ok(false);
         }
     }
-    Ok(true)
-}
-
-fn is_network_daemon(pod: &Pod) -> bool {
-    pod.workload.kind == "DaemonSet"
-        && pod.uses_host_network
-        && PLATFORM_NAMESPACES.contains(&pod.namespace.as_str())
+    Ok(!nodes.is_empty())
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `opened` | `RUN STEP UNIX_TIME` of the gate that opened last |
 //! | `available` | A line `WORKLOAD PREVIOUS MOST` for each workload |
-//! | `idle` | `true` if the nodes of all batches ran only network daemons |
+//! | `idle` | `true` if the run's nodes ran only network daemons at its first gate |
 //! | `stopped` | The pods that a shutdown has stopped |
 //! | `result` | The findings of that gate, as JSON |
 
@@ -34,7 +34,7 @@ pub struct GateState {
     /// `None` until a gate of this run has opened. The other fields are then empty.
     pub opened: Option<Opening>,
     pub available: BTreeMap<Workload, AvailablePods>,
-    /// See [`is_batch_idle`](super::stability::is_batch_idle). It covers the batches of all gates so far.
+    /// See [`are_nodes_idle`](super::stability::are_nodes_idle).
     pub are_nodes_idle: bool,
     pub stopped: Vec<StoppedPod>,
     /// `None` if they cannot be read.

@@ -18,9 +18,6 @@ use crate::{
 
 pub const SYSTEM_NAMESPACE: &str = "kube-system";
 
-/// The namespaces of kube-proxy and the CNIs, as in their upstream manifests.
-pub const PLATFORM_NAMESPACES: [&str; 3] = [SYSTEM_NAMESPACE, "kube-flannel", "calico-system"];
-
 const QUICK_POLL: Duration = Duration::from_millis(250);
 const SLOW_POLL: Duration = Duration::from_secs(1);
 
@@ -323,6 +320,20 @@ pub async fn responsive_node(context: &Context<'_>) -> Result<Node, StepError> {
             "check the server's power and network connection, and `systemctl status kubelet`",
         )),
     }
+}
+
+/// Returns whether the pod is kube-proxy or a CNI's daemon, by the labels of their upstream manifests.
+pub fn is_network_daemon(pod: &Pod) -> bool {
+    let has_label = pod.label("app") == Some("flannel")
+        || matches!(
+            pod.label("k8s-app"),
+            Some("kube-proxy" | "calico-node" | "canal" | "cilium")
+        );
+    has_label
+        && matches!(
+            pod.namespace.as_str(),
+            SYSTEM_NAMESPACE | "kube-flannel" | "calico-system"
+        )
 }
 
 /// Selects the pods of CoreDNS.

@@ -9,18 +9,18 @@ use crate::{
 };
 
 fn gate_of_node() -> Step {
-    gate(&[]).with("BATCH", NODE)
+    gate(&[]).with("CHANGED_NODES", &format!("{NODE} s02"))
 }
 
-/// Returns a cluster whose first gate opened a minute ago. The node has kube-proxy, and the `pods` with
-/// their owners.
+/// Returns a cluster whose first gate opened a minute ago. The run's first node has kube-proxy, and its
+/// second the `pods` with their owners.
 fn after_first_gate(pods: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.add_deployment("shop/page", 3, 3);
-    cluster.add_pod("kube-system/kube-proxy-1", "DaemonSet/kube-proxy")["spec"]["hostNetwork"] =
-        true.into();
+    let proxy = cluster.add_pod("kube-system/kube-proxy-1", "DaemonSet/kube-proxy");
+    proxy["metadata"]["labels"]["k8s-app"] = "kube-proxy".into();
     for (path, owner) in pods {
-        cluster.add_pod(path, owner)["spec"]["hostNetwork"] = true.into();
+        cluster.add_pod(path, owner)["spec"]["nodeName"] = "s02".into();
     }
 
     cluster.execute(&gate_of_node()).assert_done();
@@ -66,19 +66,23 @@ fn removal_of_an_idle_node_needs_no_window() {
 fn node_whose_pods_may_serve_others_is_not_idle() {
     for pod in [
         ("storage/replica-1", "DaemonSet/replica"),
-        ("kube-system/etcd-1", "Node/s01"),
+        ("kube-system/kube-vip-1", "DaemonSet/kube-vip"),
+        ("kube-system/etcd-1", "Node/s02"),
     ] {
         assert_eq!(duration(after_first_gate(&[pod]), final_check(), 0), 9);
     }
 }
 
 #[test]
-fn later_batch_with_pods_gets_a_window() {
-    let mut cluster = after_first_gate(&[]);
-    cluster.add_pod("storage/replica-1", "DaemonSet/replica")["spec"]["nodeName"] = "s02".into();
-    cluster.execute(&gate(&[]).with("STEP", "2")).assert_done();
+fn slow_observation_does_not_use_up_the_window() {
+    let mut cluster = after_eviction();
+    cluster.before("budgets", |cluster| {
+        cluster.advance(10);
+        cluster.add_deployment("shop/page", 3, 2);
+    });
 
-    assert_eq!(duration(cluster, final_check(), 0), 9);
+    let outcome = cluster.attempt(&gate_of_node().with("STEP", "2"));
+    outcome.assert_stopped("2 of 3 pods available");
 }
 
 #[test]
@@ -145,6 +149,7 @@ fn replacement_that_crashes_soon_after_it_was_ready_closes_the_gate_and_degrades
 fn replacement_between_two_crashes_closes_the_gate_unless_it_was_crashing_before() {
     for (healthy_before, status) in [(3, Status::Retry), (0, Status::Done)] {
         let mut cluster = after_eviction_of(healthy_before);
+        cluster.add_drain_record("7", "s02", "workload shop/Deployment/page 0 0\ndone\n");
         let now = cluster.now;
         cluster.edit("Pod", "page-2")["status"]["containerStatuses"] = json!([{
             "state": {"running": {"startedAt": now}},

@@ -373,8 +373,9 @@ fn node_test_does_not_trust_the_status_of_pods_from_before_the_reboot() {
     let running_since = |time: Value| json!([{"state": {"running": {"startedAt": time}}}]);
     let mut cluster = Cluster::new();
     cluster.cordon(NODE);
-    cluster.add_pod("kube-flannel/flannel-1", "DaemonSet/flannel")["status"]["containerStatuses"] =
-        running_since(json!("2025-01-01T00:00:00Z"));
+    let pod = cluster.add_pod("kube-flannel/flannel-1", "DaemonSet/flannel");
+    pod["metadata"]["labels"]["app"] = "flannel".into();
+    pod["status"]["containerStatuses"] = running_since(json!("2025-01-01T00:00:00Z"));
     let step = step(SmokeTest).with("REBOOTED", "1");
 
     let seconds_until_test = |mut cluster: Cluster| {

@@ -875,9 +875,11 @@ impl StepTask {
             return failed;
         }
 
-        // After a planned reboot, the next attempt waits for the node, and so can start at once.
-        let has_rebooted = self.step.effect() == NodeEffect::Reboots && self.was_disconnected();
-        let mut delay = if has_rebooted {
+        // A reboot ends its first attempt. The second waits for the node, and so can start at once.
+        let was_ended_by_reboot = self.step.effect() == NodeEffect::Reboots
+            && self.job.attempt == 1
+            && self.was_disconnected();
+        let mut delay = if was_ended_by_reboot {
             Duration::ZERO
         } else {
             RETRY_INTERVAL

@@ -24,7 +24,7 @@ use pooldeck_model::STARTUP_TAINT;
 
 use super::{
     gpus,
-    startup::{self, PLATFORM_NAMESPACES, Wait},
+    startup::{self, SYSTEM_NAMESPACE, Wait},
 };
 use crate::{
     Check, StepError,
@@ -45,13 +45,6 @@ const STALL_LIMIT: Duration = Duration::from_secs(90);
 /// the test wait this long.
 const STALE_STATUS_LIMIT: Duration = Duration::from_secs(10);
 const STALE_STATUS_POLL: Duration = Duration::from_millis(250);
-
-/// The labels of the upstream manifests. Other `DaemonSet`s are left to the workload gate.
-const SYSTEM_POD_LABELS: [&str; 3] = [
-    "k8s-app in (kube-proxy,calico-node,canal,cilium)",
-    "app=flannel",
-    "tier=control-plane",
-];
 
 /// The test pod tolerates these taints, but they keep ordinary pods off the node. The node controller
 /// removes them at its next check, which it makes every five seconds (`--node-monitor-period`).
@@ -171,50 +164,50 @@ impl<'a> SmokeTest<'a> {
     /// finds no network, and the kubelet tries again only after 10 to 15 seconds.
     async fn await_status_of_new_boot(&self, cordoned_at: Timestamp) -> ApiResult<()> {
         let is_stale = |pod: &Pod| {
-            PLATFORM_NAMESPACES.contains(&pod.namespace.as_str())
-                && pod.is_ready()
-                && pod.running_since.is_some_and(|since| since < cordoned_at)
+            pod.is_ready() && pod.running_since.is_some_and(|since| since < cordoned_at)
         };
 
-        while self.api.elapsed() < STALE_STATUS_LIMIT {
-            let pods = self.api.pods(PodQuery::on_node(self.node)).await?;
-            if !pods.iter().any(is_stale) {
-                break;
-            }
+        while self.api.elapsed() < STALE_STATUS_LIMIT
+            && self.system_pods().await?.iter().any(is_stale)
+        {
             self.api.sleep(STALE_STATUS_POLL).await;
         }
         Ok(())
     }
 
     async fn await_system_pods(&self) -> Result<(), StepError> {
-        for labels in SYSTEM_POD_LABELS {
-            let mut wait = self.wait();
-            loop {
-                let mut pods = self
-                    .api
-                    .pods(PodQuery::on_node(self.node).with_labels(labels))
-                    .await?;
-                pods.retain(|pod| PLATFORM_NAMESPACES.contains(&pod.namespace.as_str()));
-                let Some(unready) = startup::unready(&pods).next() else {
-                    break;
-                };
-                if !wait
-                    .has_stalled(startup::progress_of(self.api, &pods))
-                    .await?
-                {
-                    continue;
-                }
-
-                startup::responsive_node(self.context).await?;
-                let hint = startup::pod_hint(self.api, &pods)
-                    .await?
-                    .unwrap_or_default();
-                let error =
-                    StepError::timed_out(format!("pod {} is not Ready", unready.path()), hint);
-                return Err(error.with_cause(startup::pod_warnings(self.api, &pods).await?));
+        let mut wait = self.wait();
+        loop {
+            let pods = self.system_pods().await?;
+            let Some(unready) = startup::unready(&pods).next() else {
+                return Ok(());
+            };
+            if !wait
+                .has_stalled(startup::progress_of(self.api, &pods))
+                .await?
+            {
+                continue;
             }
+
+            startup::responsive_node(self.context).await?;
+            let hint = startup::pod_hint(self.api, &pods)
+                .await?
+                .unwrap_or_default();
+            let error = StepError::timed_out(format!("pod {} is not Ready", unready.path()), hint);
+            return Err(error.with_cause(startup::pod_warnings(self.api, &pods).await?));
         }
-        Ok(())
+    }
+
+    /// Returns the node's CNI, kube-proxy and control-plane pods. Other `DaemonSet`s are left to the
+    /// workload gate.
+    async fn system_pods(&self) -> ApiResult<Vec<Pod>> {
+        let mut pods = self.api.pods(PodQuery::on_node(self.node)).await?;
+        pods.retain(|pod| {
+            let is_control_plane =
+                pod.namespace == SYSTEM_NAMESPACE && pod.label("tier") == Some("control-plane");
+            is_control_plane || startup::is_network_daemon(pod)
+        });
+        Ok(pods)
     }
 
     async fn await_removal_of_readiness_taints(&self) -> Result<Node, StepError> {

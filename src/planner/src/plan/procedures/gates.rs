@@ -190,6 +190,16 @@ pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
     ])
 }
 
+/// Returns the variables of a gate.
+pub(crate) fn gate_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
+    let drains = plan.steps.iter().filter(|step| step.evicts());
+    let nodes = env::space_separated(drains.map(|drain| &drain.target));
+
+    let mut variables = pool_env(pool, plan);
+    variables.extend(env::env([("CHANGED_NODES", nodes)]));
+    variables
+}
+
 /// Returns the variables of a drain that waits for the replacements of its pods.
 pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunEnv) -> Env {
     let removes = plan.policy.leaving.contains(&drain.target);

@@ -253,7 +253,8 @@ fn action_env<R: PlanRequest>(pool: &Pool, step: &Step, plan: &Plan<R>, env: &Ru
         | Action::UpgradePackages
         | Action::UpgradeControlPlane
         | Action::UpgradeKubelet => sources(pool, &step.target).unwrap_or_default(),
-        Action::Gate | Action::AwaitPods => gates::pool_env(pool, plan),
+        Action::Gate => gates::gate_env(pool, plan),
+        Action::AwaitPods => gates::pool_env(pool, plan),
         Action::VerifyWorkloads => gates::final_env(pool, plan, env),
         Action::Drain if step.env.contains_key(gates::PACED) => {
             gates::drain_env(pool, plan, step, env)
