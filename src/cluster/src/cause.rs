@@ -170,14 +170,21 @@ fn main_warning<'a>(pod: &Pod, events: &'a [Event]) -> Option<&'a Event> {
         .max_by_key(|event| event.message.len())
 }
 
-/// Returns a pod's warnings, without those of the scheduler once the pod has a node.
+/// Returns a pod's warnings, without those about a node or a sandbox that it has got since.
 pub fn current_warnings<'a>(
     pod: &Pod,
     events: &'a [Event],
 ) -> impl DoubleEndedIterator<Item = &'a Event> + use<'a> {
     let is_scheduled = pod.node.is_some();
+    // A host-network pod has its node's address even without a sandbox.
+    let has_sandbox = pod.address.is_some() && !pod.uses_host_network;
+
     let warnings = events.iter().filter(|event| event.is_warning);
-    warnings.filter(move |event| !is_scheduled || event.reason != "FailedScheduling")
+    warnings.filter(move |event| match event.reason.as_str() {
+        "FailedScheduling" => !is_scheduled,
+        "FailedCreatePodSandBox" => !has_sandbox,
+        _ => true,
+    })
 }
 
 /// Returns why the workload's controller cannot create pods, if it reports that.

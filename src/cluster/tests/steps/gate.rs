@@ -282,6 +282,19 @@ fn final_check_names_a_lost_workload_and_its_reason() {
 }
 
 #[test]
+fn failed_sandbox_is_no_cause_once_the_pod_has_an_address() {
+    let mut cluster = after_drain(2);
+    cluster.add_pod("shop/page-1", "Deployment/page")["status"] =
+        json!({"phase": "Running", "podIP": "10.244.1.12"});
+    let sandbox = "Warning FailedCreatePodSandBox";
+    cluster.add_event("Pod", "page-1", sandbox, "open subnet.env: no such file");
+    cluster.add_event("Pod", "page-1", "Warning Unhealthy", "probe failed");
+
+    let reason = &final_result(&mut cluster, "")[0].reason;
+    assert_eq!(reason, "pod page-1 on s01 is not Ready: probe failed");
+}
+
+#[test]
 fn final_check_accepts_only_as_many_losses_as_were_predicted() {
     let predicted = "shop/Deployment/page=1";
     assert_eq!(final_result(&mut after_drain(2), predicted), []);
