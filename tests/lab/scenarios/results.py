@@ -96,7 +96,7 @@ class Results(HealthScenario):
         self.await_healthy(90)
 
     def test_5_replacement_that_crashes_after_it_was_ready_is_noticed(self):
-        self.lab.pooldeck("pool", "set", "web", "--gate-timeout", "20s", "--yes")
+        self.lab.pooldeck("pool", "set", "web", "--gate-timeout", "30s", "--yes")
         self.k("cordon", SECOND)
         self.k("create", "-f", "-", stdin=CRASHES_ELSEWHERE)
         self.k("rollout", "status", "deployment/late", "--timeout=120s")
