@@ -108,6 +108,9 @@ fn emergency_stop_has_a_banner_and_leaves_the_data_current() {
         );
     }
 
+    // A bar of two cells would look the same for every load.
+    assert!(!text(&model, 80, 24).contains("% ■· "));
+
     assert!(text(&model, 240, 67).contains("◆ ON HOLD"));
     let cells = render(&model, 240, 67).content;
     assert!(cells.iter().any(|cell| cell.fg == Color::Green));
