@@ -476,12 +476,16 @@ pool_is_destroyed() {
 }
 # etcd ADDRESS PATH JSON: calls a member's JSON gateway. kubectl serves as the HTTPS client, so neither etcdctl nor a
 # working API server is needed. --kubeconfig=/dev/null keeps root's ~/.kube/config from being merged in.
-etcd() {
-    printf '%s' "$3" | kubectl --kubeconfig=/dev/null --server="https://$1:2379" \
+etcd() { printf '%s' "$3" | etcd_kubectl "$1" create --raw "$2" -f -; }
+# etcd_kubectl ADDRESS ARGUMENT...
+etcd_kubectl() {
+    etcd_server=https://$1:2379
+    shift
+    kubectl --kubeconfig=/dev/null --server="$etcd_server" \
         --certificate-authority=/etc/kubernetes/pki/etcd/ca.crt --request-timeout=5s \
         --client-certificate=/etc/kubernetes/pki/etcd/healthcheck-client.crt \
         --client-key=/etc/kubernetes/pki/etcd/healthcheck-client.key \
-        create --raw "$2" -f -
+        "$@"
 }
 # etcd_members ADDRESS prints `ADDRESS voter|learner ID` for each member. The read is linearizable, so it needs
 # quorum.

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Reports everything that would keep this server from working as a node. Read-only, apart from a temporary directory.
+# Reports everything that would keep this server from working as a node. Read-only, apart from temporary files.
 # The captain also runs `check` outside a run, without a claim, pool or role. Requirements that follow from the probe
 # (root, OS, clock, disk and listeners) are checked in src/model/src/host/preflight.rs.
 # Facts: every supported system has bash and util-linux, but may lack curl.
@@ -319,8 +319,22 @@ check() {
         file_equals "$passed" "$POOLDECK_FLEET $POOLDECK_RUN" || unsatisfied 'the sources are not verified yet'
     else
         run_checks check_connections
-    fi
+    fi || return
+    [ -z "${POOLDECK_RUNS_ETCD:-}" ] || measure_sync_latency || say "cannot measure the latency of etcd's disk"
 }
+
+# Reports the mean time of a synchronous write under etcd's directory, measured for at most a second. The size is that
+# of a typical entry in etcd's write-ahead log. The file has no name, because kubeadm needs an empty directory.
+measure_sync_latency() (
+    find_mount /var/lib/etcd
+    file=$(mktemp "$parent/.pooldeck.XXXXXX") && exec 7<>"$file" && rm "$file" || exit
+    started=$(date +%s%N)
+    timeout 1 dd if=/dev/zero of=/proc/self/fd/7 bs=2300 count=100 oflag=dsync status=none || [ $? = 124 ] || exit
+    elapsed=$(($(date +%s%N) - started)) writes=$(($(stat -L -c %s /proc/self/fd/7) / 2300))
+    microseconds=$((elapsed / 1000 / (writes > 0 ? writes : 1)))
+    say "fdatasync takes $microseconds microseconds in $parent"
+    report result "{\"server\":\"$POOLDECK_SERVER\",\"microseconds\":$microseconds}"
+)
 
 apply() {
     if verifies_sources; then set -- verify_sources missing; else set -- check_connections; fi

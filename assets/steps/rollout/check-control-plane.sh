@@ -27,6 +27,7 @@ apply() {
     [ -z "${POOLDECK_REMOVED_IN:-}" ] || require_no_removed_apis
     [ -z "${POOLDECK_REMOVED_GATES:-}" ] || require_no_removed_gates
     require_no_manual_edits
+    require_space_for_etcd_copy
     [ ! -d "$saved" ] || update_saved_manifests
     clear_marker 'checked-.*'
     for pending in ${POOLDECK_PENDING:-}; do set_marker "regenerate-$pending"; done
@@ -77,19 +78,52 @@ require_no_removed_gates() {
     fail "Kubernetes $POOLDECK_VERSION does not start with these feature gates:$removed" "$hint"
 }
 
+# kubeadm copies etcd's data to /etc/kubernetes/tmp first. etcd stops if that fills its disk, so there is a margin.
+require_space_for_etcd_copy() {
+    [ -d "$(etcd_data_dir)" ] || return 0
+    size=$(du -sm "$(etcd_data_dir)" | cut -f 1) free=$(df -BM --output=avail /etc/kubernetes | tr -cd 0-9)
+    needed=$((${size:-0} + 500))
+    [ -z "$free" ] || [ "$free" -gt "$needed" ] ||
+        fail "kubeadm needs $needed MiB in /etc/kubernetes for a copy of etcd's data, but only $free MiB are free" \
+            'free space on this server, then resume the run'
+}
+
+# Prints the manifest that kubeadm would generate for etcd from the ClusterConfiguration $1. A dry run of
+# `kubeadm upgrade` omits it.
+generated_etcd_manifest() {
+    address=$(sed -n 's/^ *- --advertise-address=//p' "$MANIFESTS/kube-apiserver.yaml")
+    {
+        say "$1" && say --- && say "$1" | grep '^apiVersion:'
+        say "kind: InitConfiguration
+localAPIEndpoint: {advertiseAddress: '$address'}
+nodeRegistration: {name: '$POOLDECK_NODE', criSocket: 'unix:///run/containerd/containerd.sock'}"
+        [ ! -d "$PATCHES" ] || say "patches: {directory: $PATCHES}"
+    } >"$work/init.yaml"
+    KUBEADM_INIT_DRYRUN_DIR=$work/etcd timeout 60 kubeadm init phase etcd local --dry-run --config "$work/init.yaml" \
+        >/dev/null 2>&1 </dev/null && cat "$work/etcd/etcd.yaml"
+}
+
 # Prints the flags and mount paths of the manifests on stdin. kubeadm mounts whichever CA directories the host has.
 manifest_settings() {
     sed -nE '/mountPath: .*(ca-certificates|\/etc\/pki)/d; s/^[[:space:]]*- (mountPath: |(--))/\2/p'
 }
+# edited_settings COMPONENT GENERATED_MANIFESTS. Only names are printed, because a value may be a secret.
+edited_settings() {
+    manifest_settings <"$MANIFESTS/$1.yaml" |
+        grep -vxF -e "$(say "$2" | manifest_settings)" |
+        cut -d = -f 1 |
+        grep -vxF -e "$(say "${POOLDECK_MANAGED:--}" | tr ' ' '\n')" |
+        sed "s/^/$1: /"
+}
 require_no_manual_edits() {
-    configured=$(kubeadm_config) || retry_later 'cannot read from the API server'
-    configured=$(say "$configured" | sed -n 's/^kubernetesVersion: //p')
+    configuration=$(kubeadm_config) || retry_later 'cannot read from the API server'
+    configured=$(say "$configuration" | sed -n 's/^kubernetesVersion: //p')
     if has_marker regenerate-manifests ||
         { has_marker 'checked-.*' && [ "$running $(kubeadm version -o short)" != "$configured $configured" ]; }; then
         say 'not comparing the manifests with kubeadm-config, because an earlier change is unfinished'
         return 0
     fi
-    mkdir -p "$work"
+    mkdir -p "$work/etcd"
     # shellcheck disable=SC2046 # no flag, or one word
     generated=$(KUBEADM_UPGRADE_DRYRUN_DIR=$work timeout 60 \
         kubeadm upgrade node phase control-plane --dry-run $(patches_flag) 2>&1 </dev/null) ||
@@ -97,14 +131,13 @@ require_no_manual_edits() {
 $(say "$generated" | tail -n 3)"
     # The output starts with the objects that kubeadm read, which include the running API server pod.
     generated=$(say "$generated" | sed -n "\\|\"$MANIFESTS/kube-apiserver.yaml\"|,\$p")
-    # Only names are printed, because a value may be a secret.
-    edited=$(for component in $components; do
-        manifest_settings <"$MANIFESTS/$component.yaml" |
-            grep -vxF -e "$(say "$generated" | manifest_settings)" |
-            cut -d = -f 1 |
-            grep -vxF -e "$(say "${POOLDECK_MANAGED:--}" | tr ' ' '\n')" |
-            sed "s/^/$component: /"
-    done)
+    edited=$(
+        for component in $components; do edited_settings "$component" "$generated"; done
+        # etcd reads the flags for its initial cluster only while it has no data.
+        ! generated=$(generated_etcd_manifest "$configuration") ||
+            edited_settings etcd "$generated" | grep -v -e --initial-cluster || :
+    )
+    rm -rf "$work"
     [ -n "$edited" ] || return 0
     hint="cancel the run, add them to \`cluster_configuration\` and run \`pooldeck pool reconfigure $POOLDECK_POOL\`;"
     hint="$hint or put patches into $PATCHES and resume"

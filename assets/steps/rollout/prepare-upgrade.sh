@@ -30,6 +30,7 @@ apply() {
     [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || pull_images
     pull_flannel
     finish_pulls
+    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || [ -z "${POOLDECK_ETCD:-}" ] || require_valid_etcd_flags
     rm -rf "$work"
     clear_marker 'pulled-.*'
     set_marker "pulled-$POOLDECK_RUN"
@@ -78,6 +79,26 @@ pull_flannel() {
     must_pull_through_cri || for image in $POOLDECK_FLANNEL_IMAGES; do
         pull "$image" ctr -n k8s.io images pull --hosts-dir "$(registry_config_path)" "$image" &
     done
+}
+
+# A minor version of etcd can remove flags. With --version, the new binary parses the cluster's own and exits.
+require_valid_etcd_flags() {
+    flags=$(yaml_query '{range .etcd.local.extraArgs[*]}--{.name}={.value}{"\n"}{end}' <"$work/kubeadm.yaml") ||
+        retry_later "cannot read etcd's flags"
+    [ -n "$flags" ] || return 0
+    new_etcd >/dev/null 2>&1 || { say "cannot start the new etcd to check its flags" && return 0; }
+
+    # Only names are printed, because a value may be a secret.
+    rejected=$(say "$flags" | while IFS= read -r flag; do new_etcd "$flag" >/dev/null 2>&1 || say "${flag%%=*}"; done)
+    [ -n "$rejected" ] || return 0
+    hint="cancel the run, replace them in \`cluster_configuration\`, and run"
+    hint="$hint \`pooldeck pool reconfigure $POOLDECK_POOL\`; in an adopted pool, edit the ConfigMap kubeadm-config"
+    fail "the etcd of Kubernetes $POOLDECK_VERSION does not start with these flags
+$rejected" "$hint"
+}
+new_etcd() {
+    timeout 60 ctr -n k8s.io run --rm "$(say "$listed" | grep '/etcd:')" "pooldeck-etcd-flags-$(date +%s%N)" \
+        /usr/local/bin/etcd "$@" --version </dev/null
 }
 
 pull_images() {

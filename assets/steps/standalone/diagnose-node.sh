@@ -4,9 +4,11 @@
 # POOLDECK_POD_CIDRS: the pod CIDRs of the other nodes, to which Flannel must have routes.
 # POOLDECK_THOROUGH=1: also inspects the services, the system containers, the configuration and the host.
 # POOLDECK_COMPONENTS: the static pods that this node must run. POOLDECK_ETCD: the other etcd members.
+# POOLDECK_RESTARTING: the containers whose last error is wanted, even if they run again.
+# POOLDECK_UPSTREAMS: the DNS resolvers that CoreDNS cannot reach, as ADDRESS/PORT.
 # Facts: containerd keeps each container's exit status in a JSON file. The kubelet links each container's log to
 # /var/log/containers/POD_NAMESPACE_CONTAINER-ID.log, and keeps the previous container of a pod that restarts.
-# include: etcd-lib installed-lib next-boot-lib overlay-lib
+# include: etcd-lib firewall-lib installed-lib next-boot-lib overlay-lib
 # include: crashed-containers.awk failed-plugin.awk last-error.awk
 manifests=/etc/kubernetes/manifests
 recently() { say $(($(date +%s) - 400)); }
@@ -26,13 +28,15 @@ overlay() {
     [ ! -e /sys/class/net/flannel.1 ] ||
         silent_nodes "$(say "$routed" | cut -d / -f 1)" | grep . | head -n 20 | sed 's/^/silent /'
 }
-# Prints the rules that drop packets, except those of Kubernetes and its CNI. Rules for the overlay's port come first.
+# Prints the rules that drop packets, except those of Kubernetes and its CNI. Rules for a node's ports come first.
 firewall() {
     drops=$({ timeout 3 iptables-save; timeout 3 nft list ruleset; } |
         grep -E -- '-j (DROP|REJECT)|^:INPUT DROP|[[:space:]](drop|reject)\b' |
-        grep -viE 'kube|flannel|cali-|cilium|docker|hook forward|invalid|mark|127\.0\.0\.0' | sed 's/^[[:space:]]*//')
-    { say "$drops" | grep -w "$(flannel_port)"; say "$drops"; } | awk 'NF && !seen[$0]++' | head -n 2 |
-        sed 's/^/firewall /'
+        grep -viE 'kube|flannel|cali-|cilium|docker|hook forward|invalid|mark|127\.0\.0\.0' |
+        sed 's/^[[:space:]]*//; s/ \[[0-9]*:[0-9]*\]$//')
+    { say "$drops" | grep -wE "$(flannel_port)|10250|6443|2379|2380"; say "$drops"; } | awk 'NF && !seen[$0]++' |
+        head -n 2 | sed 's/^/firewall /'
+    firewall_manager | sed 's/^/firewall-manager /'
 }
 
 unit_state() {
@@ -74,11 +78,16 @@ kubelet_unit() {
         unit kubelet kubelet_errors kubectl --kubeconfig=/dev/null --server=http://127.0.0.1:10248 get --raw=/healthz
 }
 
-containers() {
+system_namespaces='kube-system kube-flannel calico-system'
+# Sets `statuses` to the directory with the status of each container.
+find_statuses() {
     root=$(sed -nE "s/^root *= *[\"']([^\"']*).*/\\1/p" /etc/containerd/config.toml)
     statuses=${root:-/var/lib/containerd}/io.containerd.grpc.v1.cri/containers
-    [ -d "$statuses" ] || return 0
-    states=$(for namespace in kube-system kube-flannel calico-system; do
+    [ -d "$statuses" ]
+}
+containers() {
+    find_statuses || return 0
+    states=$(for namespace in $system_namespaces; do
         for log in /var/log/containers/*_"$namespace"_*.log; do
             id=${log##*-} name=${log##*_"$namespace"_}
             [ ! -e "$statuses/${id%.log}/status" ] || say "${name%-*} $log $(cat "$statuses/${id%.log}/status")"
@@ -90,6 +99,19 @@ containers() {
     done
     for name in ${POOLDECK_COMPONENTS:-}; do
         say "$states" | grep -q "^$name " || say "container $name absent $(start_error "$name")"
+    done
+}
+# Prints the last error of the instance that has exited last, for each container in POOLDECK_RESTARTING.
+last_exits() {
+    [ -n "${POOLDECK_RESTARTING:-}" ] && find_statuses || return 0
+    for name in $POOLDECK_RESTARTING; do
+        log=$(for namespace in $system_namespaces; do
+            for log in /var/log/containers/*_"${namespace}_$name"-*.log; do
+                id=${log##*_"${namespace}_$name"-}
+                sed -n "s|.*\"FinishedAt\":\([1-9][0-9]*\).*|\1 $log\n|p" "$statuses/${id%.log}/status"
+            done
+        done | sort -n | tail -n 1)
+        [ -z "$log" ] || tail -n 400 "${log#* }" | awk "$LAST_ERROR_AWK" | sed "/^$/d; s/^/log $name /"
     done
 }
 # start_error COMPONENT: prints the kubelet's last error about a static pod or its manifest.
@@ -160,13 +182,39 @@ kubelet_uses_hostname() {
 }
 # The kubelet reads this file for each new sandbox, also on the host's network. A flag overrides the drop-ins, which
 # override the main configuration. An empty value means that no file is read.
-resolver() {
+# Sets `file`.
+find_resolv_conf() {
     setting=$(sed -nE 's/^[^#]*(resolvConf"? *:|--resolv-conf[= ]) *["'\'']?([^"'\'', }]*).*/=\2/p' \
         /var/lib/kubelet/config.yaml /etc/kubernetes/kubelet-config.yaml /etc/kubernetes/kubelet.conf.d/*.conf \
         /var/lib/kubelet/kubeadm-flags.env /etc/default/kubelet /etc/sysconfig/kubelet | tail -n 1)
     file=/etc/resolv.conf
     [ -z "$setting" ] || file=${setting#=}
+}
+resolver() {
+    find_resolv_conf
     [ -z "$file" ] || [ -e "$file" ] || say "resolv-conf $file"
+}
+upstreams() {
+    find_resolv_conf
+    [ -z "$file" ] || awk '$1 == "nameserver" { print $1, $2 }' "$file" | head -n 8
+    for upstream in $POOLDECK_UPSTREAMS; do say "resolver ${upstream%/*} $(resolver_state "$upstream")" & done
+    wait
+}
+# resolver_state ADDRESS/PORT: see ResolverState in evidence.rs.
+resolver_state() {
+    if answers_root_query "$1" 1; then
+        say answers
+    elif answers_root_query "$1" 0; then
+        say cannot-recurse
+    else
+        say silent
+    fi
+}
+# answers_root_query ADDRESS/PORT RECURSE: sends the query `. IN NS` (RFC 1035) with the flag RD set to 1 or 0.
+answers_root_query() {
+    # shellcheck disable=SC2016 # for the inner shell
+    timeout 2 bash --norc -c 'exec 3<>"/dev/udp/$0" && printf "$1" >&3 && head -c 2 <&3' \
+        "$1" "id\\x0$2"'\0\0\1\0\0\0\0\0\0\0\0\2\0\1' | grep -q id
 }
 # Prints what keeps Flannel's plugin from attaching pods.
 flannel_files() {
@@ -199,9 +247,10 @@ etcd_identity() {
 
 check() {
     section overlay &
+    [ -z "${POOLDECK_UPSTREAMS:-}" ] || section upstreams &
     [ -z "${POOLDECK_THOROUGH:-}" ] ||
-        for part in containerd_unit cri kubelet_unit containers drift obstacles host resolver flannel_files api \
-            firewall ${POOLDECK_ETCD:+etcd_identity}; do
+        for part in containerd_unit cri kubelet_unit containers last_exits drift obstacles host resolver \
+            flannel_files api firewall ${POOLDECK_ETCD:+etcd_identity}; do
             section "$part" &
         done
     wait

@@ -172,6 +172,7 @@ devices() {
     emit cpu_model "$(sed -n '/^model name/{s/^[^:]*: *//p;q}' /proc/cpuinfo)"
     gpus
     disks
+    etcd_disk
     network_mounts
     set -- /var/lib/pooldeck-volumes/pvc-*
     [ ! -e "$1" ] || emit local_volumes "$# $(printf '%s\n' "$@" | sed 's|.*/||; 3q' | xargs -d '\n')"
@@ -208,6 +209,14 @@ disks() {
         [ -n "$line" ] || read_line "$dir/device/wwid"
         emit disk "$name $kind $sectors $attachment $line"
     done
+}
+# Reports whether the block device under etcd's directory rotates. LVM and software RAID do if any of their disks does.
+etcd_disk() {
+    directory=/var/lib/etcd
+    [ -d $directory ] || directory=/var/lib
+    capture 3 findmnt -nvo SOURCE -T $directory
+    case $output in /dev/*) capture 3 lsblk -rndo ROTA "${output##*[[:space:]]}" ;; *) return 0 ;; esac
+    emit etcd_disk_rotates "$output"
 }
 # find_attachment NAME: sets `attachment` to direct, raid, usb or network for a block device or an NVMe controller. For
 # a SCSI device, also sets the number `adapter` and its `driver`.
@@ -678,6 +687,22 @@ node_services() {
     done
     capture 3 systemctl show kubelet -p SubState --value
     [ "$output" != auto-restart ] || emit kubernetes kubelet-restarting
+    restarted_services
+}
+# Reports when systemd last started containerd or the kubelet after an exit. A start by an operator resets NRestarts.
+# One that lasted under 20 seconds is omitted: the service is down then, which other facts show.
+restarted_services() {
+    capture 3 env TZ=UTC systemctl show containerd kubelet -p Id,NRestarts,ExecMainStartTimestamp,ExecMainExitTimestamp
+    case $output in *NRestarts=[1-9]*) ;; *) return 0 ;; esac
+    printf '%s\n\n' "$output" | while IFS='=' read -r key value; do
+        case $key in
+            Id) unit=${value%.service} ;;
+            NRestarts) count=$value ;;
+            ExecMainStartTimestamp) started=$(date -d "${value:-now}" +%s) ;;
+            ExecMainExitTimestamp) ended=$(date -d "${value:-now}" +%s) ;;
+            '') [ "$count" = 0 ] || [ $((ended - started)) -lt 20 ] || emit restarted_service "$unit $started" ;;
+        esac
+    done
 }
 # Reports how much of its file systems and of the kernel's limits a node uses, and the failed links of its bonds.
 node_resources() {

@@ -905,6 +905,9 @@ impl Captain {
             .unwrap_or(now);
         let mut status = ClusterStatus {
             inspection: previous.and_then(|previous| previous.inspection.clone()),
+            history: previous
+                .map(|previous| previous.history.clone())
+                .unwrap_or_default(),
             onsets: previous
                 .map(|previous| previous.onsets.clone())
                 .unwrap_or_default(),

@@ -36,6 +36,7 @@ use pooldeck_state::{
         StepState::{Undone, Verified},
     },
     status::PoolResources,
+    status::downtime,
     store::{
         Commit, Store, StoreError,
         audit::AuditEntry,
@@ -370,14 +371,16 @@ impl CaptainState {
         Ok(id)
     }
 
-    /// Records when the pool's new faults began, and buffers its status for the store.
+    /// Records the pool's new symptoms and when its new faults began, and buffers its status for the store.
     pub fn publish_cluster(&mut self, cache: &mut CacheWriter, name: &PoolName, now: Timestamp) {
         let disruptions = self.snapshot.disruptions(name);
+        let history = downtime::updated_history(&self.snapshot, name);
         let Snapshot {
             fleet, observed, ..
         } = &mut self.snapshot;
         if let Some(status) = observed.pools.get_mut(name) {
             status.disruptions = disruptions;
+            status.history = history;
         }
 
         let pool = fleet.pools.get(name);

@@ -28,11 +28,13 @@ use crate::{
         omission::Omission,
         pods::{BudgetStatus, EvictablePods, Resources},
         replacement::ReplacementCheck,
+        restart::Restart,
         scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
         service::ServiceEndpoints,
         unavailable_workload::Disruption,
+        upstream_dns::ForwardingSample,
     },
-    health::FaultOnset,
+    health::{FaultOnset, history::HealthHistory},
     host::{
         boot_problem::BootProblem,
         claim::Claim,
@@ -413,6 +415,9 @@ pub struct Facts {
     /// Which of containerd and the virtual IP's systemd units are not active on a claimed server.
     #[serde(skip_serializing_if = "is_default")]
     pub stopped_services: Vec<String>,
+    /// The last time that systemd restarted containerd or the kubelet after an exit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: Vec<Restart>,
     /// A node with Flannel does not pass bridged traffic to iptables, which Services need.
     #[serde(skip_serializing_if = "is_default")]
     pub bridge_filter_disabled: bool,
@@ -610,6 +615,9 @@ pub struct ClusterStatus {
     /// The node of the pod that `dns_problem` names.
     #[serde(skip_serializing_if = "is_default")]
     pub dns_problem_node: Option<String>,
+    /// CoreDNS's latest counters. `None` until the first poll, and after a failed one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forwarding: Option<ForwardingSample>,
     /// No `DaemonSet` belongs to a CNI that pooldeck recognizes.
     pub lacks_cni_daemon_set: bool,
     /// kube-proxy has no `DaemonSet`.
@@ -628,6 +636,9 @@ pub struct ClusterStatus {
     /// The workloads that have not recovered from a run, newest run first. Set by the captain.
     #[serde(skip_serializing_if = "is_default")]
     pub disruptions: Vec<Disruption>,
+    /// The intermittent symptoms that earlier observations have shown. Set by the captain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub history: HealthHistory,
     /// One entry for each current fault. Set by the captain.
     pub onsets: Vec<FaultOnset>,
     /// Set on one update per sample interval. The captain moves it to the usage history, so a
@@ -747,6 +758,9 @@ pub struct NodeStatus {
     /// Why kube-controller-manager or kube-scheduler does not work on this control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub control_plane_problem: Option<String>,
+    /// The recent restarts of its system containers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: Vec<Restart>,
 }
 
 impl NodeStatus {

@@ -140,6 +140,8 @@ pub struct RunDetailJson {
     waiting_for: BTreeMap<String, String>,
     /// The crash that was found on each server with a slow or failed step, by server name.
     causes: BTreeMap<String, String>,
+    /// Problems that did not stop the run, such as a disk that is too slow for etcd.
+    warnings: Vec<String>,
     decisions: Vec<DecisionJson>,
     /// Workloads with evicted pods. Empty unless the whole plan was applied.
     workloads: Vec<WorkloadOutcomeJson>,
@@ -196,6 +198,7 @@ impl From<&Run> for RunDetailJson {
                 .into_iter()
                 .map(|(server, cause)| (server.to_string(), cause.to_owned()))
                 .collect(),
+            warnings: run.warnings().collect(),
             decisions: decisions.collect(),
             drill: drill::report(run).map(|report| DrillJson {
                 report,

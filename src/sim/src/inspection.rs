@@ -6,6 +6,7 @@ use std::{fmt::Display, sync::Arc};
 use pooldeck_model::{
     Pool, Role, Script, ServerName,
     cluster::control_plane::{ControlPlaneStatus, DEFAULT_ETCD_QUOTA, Inspection},
+    pool::release::Releases,
 };
 use serde_json::json;
 
@@ -34,6 +35,9 @@ pub fn output(world: &SimState, server: &ServerName, script: &Script) -> String 
     for address in script.env["POOLDECK_CONTROL_PLANES"].split_whitespace() {
         let answers = world.api_at(address) == Some(*id);
         lines.push(reachability_line(&format!("api/{address}"), answers));
+        if answers {
+            lines.push(api_metrics_line(address, cluster));
+        }
     }
 
     // An operator's load balancer is assumed to work.
@@ -126,10 +130,27 @@ fn etcd_lines(world: &SimState, id: u64, cluster: &SimCluster) -> Vec<String> {
             "leader": leader.to_string(),
             "dbSize": cluster.etcd_size.0.to_string(),
             "dbSizeQuota": DEFAULT_ETCD_QUOTA.0.to_string(),
+            "version": etcd_version(cluster),
         });
         format!("member/{} ok {status}", host.hardware.address)
     }));
     lines
+}
+
+/// Returns the version of etcd that kubeadm installs with the cluster's version of Kubernetes.
+fn etcd_version(cluster: &SimCluster) -> String {
+    let releases = Releases::default();
+    let version = cluster.config.get("kubernetesVersion");
+    let version = version.and_then(|version| releases.parse(version).ok());
+    let etcd = version.and_then(|version| releases.of(&version)?.etcd());
+    etcd.map(|etcd| etcd.to_string()).unwrap_or_default()
+}
+
+/// Returns the record with an API server's counters. Each stall of etcd fails seven of its checks.
+fn api_metrics_line(address: &str, cluster: &SimCluster) -> String {
+    let failed = r#"kubernetes_healthchecks_total{name="etcd",status="error",type="readyz"}"#;
+    let count = cluster.etcd_stalls * 7;
+    format!("api-metrics/{address} ok process_start_time_seconds 1;{failed} {count}")
 }
 
 /// Derives an etcd member ID from the host. The top bit is set because zero means "no leader".

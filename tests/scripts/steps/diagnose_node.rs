@@ -9,7 +9,8 @@ use crate::harness::{Host, Reply, Step};
 fn collect(host: &mut Host, section: &str) -> Evidence {
     let step = Step::new("diagnose-node")
         .with("POD_CIDRS", "10.244.1.0/24 10.244.2.0/24")
-        .with("COMPONENTS", "etcd kube-apiserver");
+        .with("COMPONENTS", "etcd kube-apiserver")
+        .with("RESTARTING", "etcd");
     let output = host.shell(&step, &format!("section {section}; say end"));
     Evidence::parse(&output.text, str::to_owned).unwrap()
 }
@@ -63,6 +64,9 @@ fn container_that_has_recovered_is_not_a_failure() {
     add_container(&host, "etcd", 100, None, &[]);
     add_container(&host, "kube-apiserver", 100, None, &[]);
     assert_eq!(collect(&mut host, "containers").failures, []);
+
+    let last_error = ("etcd".to_owned(), "Error: old".to_owned());
+    assert_eq!(collect(&mut host, "last_exits").errors, [last_error]);
 }
 
 #[test]

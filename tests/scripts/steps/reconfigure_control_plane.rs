@@ -104,12 +104,32 @@ fn refuses_while_another_control_plane_is_down() {
     assert!(!host.called("kubeadm"));
 }
 
+/// Returns a control plane with this many MiB free in `/etc/kubernetes`.
+fn with_free_space(mut host: Host, mebibytes: u32) -> Host {
+    host.root().install_command("/usr/bin/df");
+    host.reply(
+        "df",
+        Reply::lines(["Avail".to_owned(), format!("{mebibytes}M")]),
+    );
+    host
+}
+
+#[test]
+fn check_needs_space_for_kubeadms_copy_of_etcd() {
+    let mut host = with_free_space(host_with_flag("v", &["manifests"]), 400);
+    host.root().create_dir("/var/lib/etcd");
+
+    let outcome = host.execute(&control_plane_step("check-control-plane"));
+
+    outcome.assert_stopped("only 400 MiB are free");
+}
+
 #[test]
 fn new_run_discards_saved_manifests_only_if_the_current_ones_work() {
     let saved = "/var/lib/pooldeck/kept/manifests";
     let check = control_plane_step("check-control-plane");
     for is_healthy in [true, false] {
-        let mut host = host_with_flag("v", &["manifests"]);
+        let mut host = with_free_space(host_with_flag("v", &["manifests"]), 9000);
         host.root().write(&format!("{saved}/etcd.yaml"), "stale");
         if !is_healthy {
             host.reply("kubectl get kube-scheduler", Reply::error("not found"));
@@ -123,7 +143,7 @@ fn new_run_discards_saved_manifests_only_if_the_current_ones_work() {
 fn new_run_keeps_an_older_manifest_only_for_a_component_that_is_down() {
     let saved = |component: &str| format!("/var/lib/pooldeck/kept/manifests/{component}.yaml");
     let working = ["etcd", "kube-apiserver", "kube-controller-manager"];
-    let mut host = host_with_flag("v", &["manifests"]);
+    let mut host = with_free_space(host_with_flag("v", &["manifests"]), 9000);
     for component in working.into_iter().chain(["kube-scheduler"]) {
         host.root().write(&saved(component), "older");
     }

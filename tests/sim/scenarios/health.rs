@@ -12,7 +12,7 @@ use pooldeck_model::{
     host::power::PowerAction,
 };
 use pooldeck_planner::{
-    ops::{Reboot, Repair, RepairPool, Request, TestPool},
+    ops::{Reboot, Repair, RepairPool, Request, Restart, TestPool},
     plan::{Action, Confirmation},
 };
 use pooldeck_sim::{Clock, ScriptFault, fleet};
@@ -553,6 +553,48 @@ async fn expired_lease_is_reported_unless_etcd_explains_it() {
     });
     sleep_minutes(1).await;
     assert_eq!(status(&site).alerts, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalls_stay_reported_between_episodes_and_through_a_run() {
+    const ALERT: [&str; 1] = ["ha/unstable-control-plane"];
+    let site = site(1).await;
+    sleep_minutes(1).await;
+
+    for _ in 0..2 {
+        assert_eq!(status(&site).alerts, []);
+        site.sim.cluster(POOL, |cluster| cluster.etcd_stalls += 1);
+        sleep_minutes(3).await;
+    }
+    assert_eq!(alert_ids(&site), ALERT);
+    assert_ne!(status(&site).pools[0].state, PoolState::Ok);
+
+    let run = site.start(reboot(&site.workers(POOL)[0])).await;
+    site.expect_success(run).await;
+    assert_eq!(alert_ids(&site), ALERT);
+
+    sleep_minutes(8).await;
+    assert_eq!(status(&site).alerts, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_does_not_hide_an_older_fault() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    site.sim
+        .machine(&worker, |host| host.faults.leftover_cni = true);
+    sleep_minutes(2).await;
+    let alert = format!("{worker}/pod-network");
+
+    let restart = Restart {
+        pool: POOL.parse().unwrap(),
+        max_unavailable: NonZeroUsize::MIN,
+    };
+    site.start(restart.into()).await;
+    for _ in 0..120 {
+        assert!(alert_ids(&site).contains(&alert));
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -156,13 +156,6 @@ const FAULTS: [(&str, Fault); 26] = [
             Diagnostic::new(ErrorKind::Unavailable, "no ssh"),
         );
     }),
-    ("s15/waiting", |it| {
-        let run = it.runs.get_mut(&RunId(12)).unwrap();
-        run.waiting.insert(
-            name("s15"),
-            Diagnostic::new(ErrorKind::Unavailable, "no ssh"),
-        );
-    }),
     ("s26/hardware-mismatch", |it| {
         it.fleet.servers.get_mut("s26").unwrap().expected = ExpectedHardware {
             memory: Some(Bytes::gib(900)),

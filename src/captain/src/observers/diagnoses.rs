@@ -50,7 +50,7 @@ static REDACTOR: LazyLock<Option<Redactor>> =
 /// How much a diagnosis collects.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Depth {
-    /// Only the test of the pod network.
+    /// Only the tests of the pod network and of CoreDNS's failed upstreams.
     Routine,
     /// Also services, containers, changed files and the state of the host.
     Thorough,
@@ -134,7 +134,7 @@ impl Diagnoses {
     }
 
     /// Returns the pool's due diagnoses by priority: the thorough ones, longest waiting first, and
-    /// then at most one routine test.
+    /// then the routine tests.
     fn due<'a>(
         &self,
         snapshot: &'a Snapshot,
@@ -142,7 +142,8 @@ impl Diagnoses {
         now: Timestamp,
     ) -> Vec<(&'a ServerName, Depth)> {
         let mut due = Vec::new();
-        for (name, interval) in suspects(snapshot, pool, now) {
+        let suspects = suspects(snapshot, pool, now);
+        for (&name, &interval) in &suspects {
             let interval = if snapshot.observed.is_overloaded(name) {
                 OLD_FAULT_INTERVAL
             } else {
@@ -156,6 +157,24 @@ impl Diagnoses {
             }
         }
         due.sort_by_key(|(name, _)| self.started.get(*name).copied());
+
+        // An upstream of an air-gapped site fails for ever, so its test must be cheap.
+        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+        for (name, upstream) in health.failed_upstreams() {
+            let evidence = health.evidence(name);
+            let is_tested = evidence
+                .is_some_and(|evidence| evidence.resolvers.contains_key(&upstream.address.ip()));
+            let interval = if is_tested {
+                OLD_FAULT_INTERVAL
+            } else {
+                NEW_FAULT_INTERVAL
+            };
+
+            // A routine test would replace the evidence of the node's other fault.
+            if interval <= self.age(name, now) && !suspects.contains_key(name) {
+                due.push((name, Depth::Routine));
+            }
+        }
 
         if let Some(name) = self.next_routine(snapshot, pool, now) {
             due.push((name, Depth::Routine));
@@ -287,6 +306,14 @@ fn suspects<'a>(
         }
     }
 
+    // A restart's last error rarely changes, and its server may be struggling.
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    for symptom in health.reported_restarts() {
+        suspects
+            .entry(&symptom.server)
+            .or_insert(OLD_FAULT_INTERVAL);
+    }
+
     // A server that delays the pool's latest run is diagnosed even if it is joining or leaving.
     let mut runs = snapshot.runs.values().rev();
     let latest = runs.find(|run| run.plan().request.pool() == Some(&pool.name));
@@ -344,7 +371,20 @@ fn script(
     is_thorough: bool,
     now: Timestamp,
 ) -> Script {
-    let peers = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now).overlay_peers(name);
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let peers = health.overlay_peers(name);
+
+    let restarts = health.reported_restarts().into_iter();
+    let restarting = restarts
+        .filter(|symptom| symptom.server == *name)
+        .filter_map(|symptom| Some(&symptom.restart.as_ref()?.component));
+
+    let upstreams: BTreeSet<_> = health
+        .failed_upstreams()
+        .into_iter()
+        .filter(|(server, _)| *server == name)
+        .map(|(_, upstream)| format!("{}/{}", upstream.address.ip(), upstream.address.port()))
+        .collect();
 
     let mut components = Vec::new();
     let mut etcd_peers = Vec::new();
@@ -370,4 +410,6 @@ fn script(
         .with("POOLDECK_FLANNEL_PORT", &pool.repos.vxlan_port())
         .with("POOLDECK_COMPONENTS", &space_separated(components))
         .with("POOLDECK_ETCD", &space_separated(etcd_peers))
+        .with("POOLDECK_RESTARTING", &space_separated(restarting))
+        .with("POOLDECK_UPSTREAMS", &space_separated(upstreams))
 }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     panic::AssertUnwindSafe,
     sync::Arc,
 };
@@ -20,6 +21,7 @@ use pooldeck_model::{
     },
     health::{FaultKind, INSPECTION_INTERVAL},
 };
+use pooldeck_planner::plan::script::env::space_separated;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -29,6 +31,12 @@ use crate::{channel::CaptainInput, runs::workload_outcome, state::CaptainState};
 /// Time between inspections while something is down. It is short enough to observe the end of a
 /// failover before that would be reported as a fault.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(8);
+
+/// How many inspections it takes at most to test the port of every kubelet, which is ten minutes.
+const MAX_KUBELET_TURNS: usize = 20;
+
+/// Each test is a process on the control plane.
+const MAX_SUSPECTED_KUBELETS: usize = 16;
 
 /// The inspections in flight, at most one per pool.
 #[derive(Default)]
@@ -80,7 +88,7 @@ impl Inspections {
                 continue;
             }
 
-            let observers = observers(state, pool);
+            let observers = observers(state, pool, now);
             let servers = observers.iter().map(|(server, _)| server);
             let objects = ObjectInspection::new(state, pool, servers, Arc::clone(api));
             let transport = Arc::clone(transport);
@@ -123,7 +131,8 @@ fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: T
 
     let cluster = state.snapshot.observed.pools.get(&pool.name);
     let mut onsets = cluster.into_iter().flat_map(|cluster| &cluster.onsets);
-    let has_network_fault = onsets.any(|onset| onset.kind == FaultKind::PodNetwork);
+    let has_network_fault =
+        onsets.any(|onset| matches!(onset.kind, FaultKind::PodNetwork | FaultKind::KubeletPort));
     let mut disruptions = cluster.into_iter().flat_map(|cluster| &cluster.disruptions);
     let is_recovering = disruptions
         .any(|disruption| workload_outcome::has_recovered(&disruption.workload, inspection));
@@ -147,7 +156,7 @@ fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: T
 }
 
 /// Returns the reachable control planes, each with its script. Those that last worked come first.
-fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
+fn observers(state: &CaptainState, pool: &Pool, now: Timestamp) -> Vec<(Server, Script)> {
     let fleet = &state.snapshot.fleet;
     let observed = &state.snapshot.observed;
     let inspection = observed
@@ -172,7 +181,8 @@ fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
             .is_none_or(Result::is_err)
     });
 
-    let script = ControlPlaneStatus::script(pool);
+    let kubelets = space_separated(kubelets_to_test(state, pool, previous, now));
+    let script = ControlPlaneStatus::script(pool).with("POOLDECK_KUBELETS", &kubelets);
 
     names
         .into_iter()
@@ -181,6 +191,44 @@ fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
             Some((fleet.servers.get(name)?.clone(), script))
         })
         .collect()
+}
+
+/// Returns the addresses of the members whose kubelet's port is tested: those that are suspected of a
+/// firewall, and a share of the others in turn.
+fn kubelets_to_test(
+    state: &CaptainState,
+    pool: &Pool,
+    previous: Option<&ControlPlaneStatus>,
+    now: Timestamp,
+) -> Vec<IpAddr> {
+    let cluster = state.snapshot.observed.pools.get(&pool.name);
+    let onsets = cluster.map_or(&[][..], |cluster| &cluster.onsets);
+
+    let turns = pool.members.len().clamp(1, MAX_KUBELET_TURNS);
+    let round = now.as_second() / INSPECTION_INTERVAL.as_secs();
+    let turn = usize::try_from(round).unwrap_or_default() % turns;
+
+    let mut suspects = Vec::new();
+    let mut due = Vec::new();
+    for (index, (name, member)) in pool.members.iter().enumerate() {
+        if state.snapshot.observed.current_facts(name).is_none() {
+            continue;
+        }
+
+        let was_silent =
+            previous.is_some_and(|status| status.silent_kubelets.contains(&member.address));
+        let has_symptom = onsets
+            .iter()
+            .any(|onset| onset.server.as_ref() == Some(name) && onset.kind.needs_evidence());
+        if was_silent || has_symptom {
+            suspects.push(member.address);
+        } else if index % turns == turn {
+            due.push(member.address);
+        }
+    }
+
+    suspects.truncate(MAX_SUSPECTED_KUBELETS);
+    [suspects, due].concat()
 }
 
 /// Returns the first report in which etcd has quorum, or else the healthiest one. A control

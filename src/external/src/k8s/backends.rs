@@ -18,14 +18,17 @@ use kube::{
 };
 use pooldeck_model::{
     ClusterStatus,
-    cluster::cluster_health::{BrokenWebhook, ElectedComponent, UnavailableApi},
+    cluster::{
+        cluster_health::{BrokenWebhook, ElectedComponent, UnavailableApi},
+        upstream_dns::ForwardingSample,
+    },
 };
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::{
     addons::list,
-    api_services,
+    api_services, coredns,
     leaders::Leaders,
     webhooks::{self, Webhook},
 };
@@ -70,6 +73,7 @@ pub(super) struct Backends {
     unavailable_apis: Vec<UnavailableApi>,
     leaderless: Vec<ElectedComponent>,
     has_dns: bool,
+    forwarding: Option<ForwardingSample>,
 }
 
 impl Backends {
@@ -79,6 +83,7 @@ impl Backends {
         status.broken_webhooks = Some(self.broken_webhooks.clone());
         status.unavailable_apis.clone_from(&self.unavailable_apis);
         status.leaderless.clone_from(&self.leaderless);
+        status.forwarding.clone_from(&self.forwarding);
 
         if !self.has_dns && status.dns_problem.is_none() {
             let problem = "the Service kube-system/kube-dns is missing or has no ready endpoint";
@@ -87,8 +92,8 @@ impl Backends {
     }
 }
 
-/// Returns an endless stream of the polls that follow [`observe`]. They add the leases, which
-/// need two polls, and the dry runs, which can be slow.
+/// Returns an endless stream of the polls that follow [`observe`]. They add the leases and CoreDNS's
+/// counters, which need two polls, and the dry runs, which can be slow.
 pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
     let state = (client, Leaders::default());
     let polls = stream::unfold(state, |(client, mut leaders)| async move {
@@ -97,6 +102,8 @@ pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
 
         if let Some(backends) = backends.as_mut() {
             backends.leaderless = leaders.find_leaderless(&client).await;
+            let sample = timeout(POLL_TIMEOUT, coredns::sample(&client)).await;
+            backends.forwarding = sample.ok().flatten();
         }
 
         // Skip the dry runs if a webhook is already known to reject pods.
@@ -153,6 +160,7 @@ async fn check_endpoints(client: &Client) -> Option<Backends> {
         unavailable_apis: api_services::find_unavailable(client).await?,
         leaderless: Vec::new(),
         has_dns: has_backend(client, "kube-system/kube-dns").await?,
+        forwarding: None,
     })
 }
 

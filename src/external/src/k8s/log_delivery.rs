@@ -3,12 +3,14 @@
 //! A collector stays Ready while its endpoint is down or rejects its requests. The metrics are
 //! described in the Collector's documentation, under "Internal telemetry".
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
-use kube::{Api, Client, ResourceExt, api::ListParams, core::Request};
-use tokio::time::timeout;
+use kube::{Api, Client, ResourceExt, api::ListParams};
+use pooldeck_model::text::metrics;
+
+use super::pod_metrics;
 
 /// On the pods of a collector. The value is the name of its add-on.
 const LABEL: &str = "pooldeck/log-exporter";
@@ -18,35 +20,29 @@ const METRICS_PORT: u16 = 8888;
 /// A failure of the endpoint affects every pod, so a few are enough.
 const MAX_PODS: u32 = 3;
 
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The exporter metrics of one collector.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct Counters {
-    sent: f64,
+    sent: u64,
     /// Records that were dropped after a permanent error, such as HTTP 401.
-    failed: f64,
-    queued: f64,
+    failed: u64,
+    queued: u64,
 }
 
 impl Counters {
     /// Parses the Prometheus text format. Returns `None` if it has no exporter queue.
     fn parse(text: &str) -> Option<Self> {
+        // A counter appears with its first increment. Whether it has a suffix depends on the version.
+        let counter = |name: &str| {
+            let suffixed = metrics::total(text, &format!("{name}_total"), &[]);
+            suffixed.or(metrics::total(text, name, &[])).unwrap_or(0)
+        };
         Some(Self {
-            // A counter appears with its first increment.
-            sent: sum(text, "otelcol_exporter_sent_log_records").unwrap_or(0.0),
-            failed: sum(text, "otelcol_exporter_send_failed_log_records").unwrap_or(0.0),
-            queued: sum(text, "otelcol_exporter_queue_size")?,
+            sent: counter("otelcol_exporter_sent_log_records"),
+            failed: counter("otelcol_exporter_send_failed_log_records"),
+            queued: metrics::total(text, "otelcol_exporter_queue_size", &[])?,
         })
     }
-}
-
-/// Adds up all series of `metric`. Returns `None` if there are none.
-fn sum(text: &str, metric: &str) -> Option<f64> {
-    text.lines()
-        .filter(|line| line.starts_with(metric))
-        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-        .reduce(|total, value| total + value)
 }
 
 /// The last counters of a collector, and what they have shown.
@@ -70,7 +66,7 @@ impl Exporter {
             // Dropped records are lost even if others were sent, so this comes first.
             (Some(old), Some(new)) if new.failed > old.failed => Some(Self::DROPS),
             (Some(old), Some(new)) if new.sent > old.sent => None,
-            (Some(old), Some(new)) if old.queued > 0.0 && new.queued > 0.0 => {
+            (Some(old), Some(new)) if old.queued > 0 && new.queued > 0 => {
                 self.problem.or(Some(Self::STALLED))
             }
             _ => self.problem,
@@ -104,7 +100,8 @@ impl LogDelivery {
         let scrapes = pods.items.iter().take(MAX_PODS as usize).map(async |pod| {
             let namespace = pod.namespace().unwrap_or_default();
             let name = pod.name_any();
-            let counters = scrape(client, &namespace, &name).await;
+            let text = pod_metrics::scrape(client, &namespace, &name, METRICS_PORT).await;
+            let counters = text.as_deref().and_then(Counters::parse);
             let collector = Collector {
                 addon: pod.labels().get(LABEL).cloned().unwrap_or_default(),
                 pod: format!("{namespace}/{name}"),
@@ -132,13 +129,6 @@ impl LogDelivery {
 }
 
 /// Reads a collector's metrics through the API server's pod proxy.
-async fn scrape(client: &Client, namespace: &str, pod: &str) -> Option<Counters> {
-    let pods = Request::new(format!("/api/v1/namespaces/{namespace}/pods"));
-    let request = pods.get_subresource("proxy/metrics", &format!("{pod}:{METRICS_PORT}"));
-    let response = timeout(SCRAPE_TIMEOUT, client.request_text(request.ok()?)).await;
-    Counters::parse(&response.ok()?.ok()?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

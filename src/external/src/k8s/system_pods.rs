@@ -12,12 +12,16 @@ use pooldeck_model::{
 
 use super::{
     pods::{CachedPod, label_pairs},
+    restarts::{self, ContainerRuns},
     snapshot::CachedObjects,
     warnings::WarningCache,
 };
 
+/// The namespaces of the upstream manifests of Kubernetes' own pods and of the CNIs.
+pub(super) const SYSTEM_NAMESPACES: [&str; 3] = ["kube-system", "kube-flannel", "calico-system"];
+
 /// Time for which a restarted container counts as failing, since a crash loop is briefly Ready.
-const STABLE_AFTER: SignedDuration = SignedDuration::from_secs(10);
+pub(super) const STABLE_AFTER: SignedDuration = SignedDuration::from_secs(10);
 
 /// Sandbox failures of one pod that count as a fault. A single one is routine while a CNI starts.
 const MIN_SANDBOX_FAILURES: u64 = 2;
@@ -43,11 +47,16 @@ pub(super) fn is_coredns(name: &str, pod: &CachedPod) -> bool {
     matches!(Component::of(name, pod), Some(Component::CoreDns))
 }
 
+/// Returns whether [`find_problems`] reports this pod while it does not work.
+pub(super) fn has_own_check(name: &str, pod: &CachedPod) -> bool {
+    Component::of(name, pod).is_some()
+}
+
 impl Component {
     /// Recognizes a pod by the namespace and labels of its upstream manifest.
     fn of(name: &str, pod: &CachedPod) -> Option<Self> {
         let (namespace, _) = name.split_once('/')?;
-        if !["kube-system", "kube-flannel", "calico-system"].contains(&namespace) {
+        if !SYSTEM_NAMESPACES.contains(&namespace) {
             return None;
         }
 
@@ -71,6 +80,8 @@ pub(super) struct PodReadiness {
     /// When a container last started after an exit.
     restarted: Option<Timestamp>,
     sandbox: Sandbox,
+    /// Empty unless it is a system pod.
+    pub(super) containers: Box<[ContainerRuns]>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -121,7 +132,7 @@ fn not_running_reason(container: &ContainerStatus) -> Option<Box<str>> {
     Some(characters.take(MAX_REASON_CHARS).collect())
 }
 
-fn running_since(container: &ContainerStatus) -> Option<Timestamp> {
+pub(super) fn running_since(container: &ContainerStatus) -> Option<Timestamp> {
     let running = container.state.as_ref()?.running.as_ref()?;
     Some(running.started_at.as_ref()?.0)
 }
@@ -146,6 +157,7 @@ impl PodReadiness {
                 .filter_map(running_since)
                 .max(),
             sandbox: Sandbox::of(pod),
+            containers: ContainerRuns::of(pod),
         }
     }
 
@@ -195,6 +207,8 @@ pub(super) fn find_problems(
         .collect();
     status.lacks_cni_daemon_set = is_listed && !installed.contains(&Component::Cni);
     status.lacks_kube_proxy = is_listed && !installed.contains(&Component::KubeProxy);
+
+    restarts::find(status, objects.pods, now);
 
     let pods = SystemPods::find(objects.pods);
     if let Some(problem) = pods.dns_problem(now) {

@@ -6,6 +6,7 @@ use pooldeck_model::{
     Bytes, PreflightFinding, RemoteName,
     host::{
         devices::{Devices, Gpu, LocalVolumes},
+        disks::DiskKind,
         network_mount::NetworkMount,
         stored_data::{DataItem, DataKind, StoredData},
     },
@@ -37,6 +38,7 @@ pub(super) fn parse(values: &ProbeValues<'_>) -> Devices {
         gpus: values.all("gpu").filter_map(gpu).collect(),
         nvidia_toolkit: values.first("nvidia_toolkit") == "1",
         disks: values.all("disk").filter_map(disks::parse).collect(),
+        has_ssd_for_etcd: false,
         link_speed: values
             .all("link_speed")
             .filter_map(|speed| speed.parse().ok())
@@ -61,12 +63,24 @@ pub(super) fn parse(values: &ProbeValues<'_>) -> Devices {
         signatures_unknown: values.first("signatures_unknown") == "1",
     };
     disks::check_health(values, &mut devices);
+    devices.has_ssd_for_etcd = has_ssd_for_etcd(values.first("etcd_disk_rotates"), &devices);
 
     // Errors sort first, so the limit cannot drop them in favour of warnings.
     devices.faults.sort();
     devices.faults.dedup();
     devices.faults.truncate(MAX_FAULTS);
     devices
+}
+
+/// Interprets the `ROTA` column of `lsblk` for the device under etcd's directory. A file system such as
+/// ZFS has no single device, so then all internal disks must be solid-state.
+fn has_ssd_for_etcd(rotates: &str, devices: &Devices) -> bool {
+    if !rotates.is_empty() {
+        return rotates == "0";
+    }
+
+    let mut disks = devices.internal_disks().peekable();
+    disks.peek().is_some() && disks.all(|disk| disk.kind != DiskKind::Hdd)
 }
 
 /// Returns one item for each kind of replica, with the devices and directories that hold it.

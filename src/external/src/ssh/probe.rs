@@ -11,6 +11,7 @@ use pooldeck_model::{
     BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId,
     RemoteName, Usage,
     cluster::cluster_health::{Certificate, KubeletCertificate},
+    cluster::restart::Restart,
     host::{
         boot_problem::BootProblem, cni_configuration::CniConfiguration, hardware_id::HardwareId,
     },
@@ -122,6 +123,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         restart_failed: values.first("restart_failed").parse().ok(),
         forwarding_disabled: values.first("ip_forward") == "0",
         stopped_services: values.list("stopped_service"),
+        restarts: values.parsed("restarted_service", Restart::parse),
         bridge_filter_disabled: values.first("bridge_filter") == "0",
         cni_configurations: values.parsed("cni_configuration", CniConfiguration::parse),
         boot_problems: boot_problems(&values),

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
+    counters::{ApiServerCounters, EtcdCounters},
     etcd::{EtcdAlarm, EtcdMember, EtcdStatus, MemberStatus},
     unavailable_workload::Replicas,
 };
@@ -66,6 +67,15 @@ pub struct ControlPlaneStatus {
     pub endpoint_error: Option<String>,
     /// `None` without Flannel's VXLAN interface.
     pub overlay: Option<OverlayStatus>,
+    /// The addresses of the tested kubelets that accepted no connection.
+    #[serde(default)]
+    pub silent_kubelets: BTreeSet<IpAddr>,
+    /// The counters of each API server that is ready.
+    #[serde(default)]
+    pub api_server_counters: BTreeMap<ServerName, ApiServerCounters>,
+    /// The counters of each control plane's etcd member, if that has answered.
+    #[serde(default)]
+    pub etcd_counters: BTreeMap<ServerName, EtcdCounters>,
     /// The state of each of the pool's own gates, by its text.
     #[serde(default)]
     pub gates: BTreeMap<String, GateState>,
@@ -134,7 +144,25 @@ impl ControlPlaneStatus {
             None
         };
 
+        let mut api_server_counters = BTreeMap::new();
+        let mut etcd_counters = BTreeMap::new();
+        for (name, member) in pool.with_role(Role::ControlPlane) {
+            let metrics = |subject| responses.metrics(&format!("{subject}/{}", member.address));
+            if let Some(counters) = ApiServerCounters::parse(&metrics("api-metrics")) {
+                api_server_counters.insert(name.clone(), counters);
+            }
+            if let Some(counters) = EtcdCounters::parse(&metrics("etcd-metrics")) {
+                etcd_counters.insert(name.clone(), counters);
+            }
+        }
+
+        let kubelets = responses.get("silent-kubelets").unwrap_or_default();
+        let silent_kubelets = kubelets.split(' ').filter_map(|word| word.parse().ok());
+
         Ok(Self {
+            silent_kubelets: silent_kubelets.take(MAX_UNREACHABLE_NODES).collect(),
+            api_server_counters,
+            etcd_counters,
             gates: BTreeMap::new(),
             workloads: BTreeMap::new(),
             etcd: (!pool.external_etcd).then(|| responses.etcd()),
@@ -158,6 +186,7 @@ impl ControlPlaneStatus {
                     leader: Some(1),
                     size: Bytes(0),
                     quota: DEFAULT_ETCD_QUOTA,
+                    version: None,
                 }),
             });
 
@@ -174,6 +203,9 @@ impl ControlPlaneStatus {
                 .collect(),
             endpoint_error: None,
             overlay: None,
+            silent_kubelets: BTreeSet::new(),
+            api_server_counters: BTreeMap::new(),
+            etcd_counters: BTreeMap::new(),
             gates: BTreeMap::new(),
             workloads: BTreeMap::new(),
         }
@@ -248,6 +280,11 @@ impl Responses<'_> {
         }
     }
 
+    /// Returns the metrics of a record, in which `;` separates the lines. Empty if it failed.
+    fn metrics(&self, subject: &str) -> String {
+        self.get(subject).unwrap_or_default().replace(';', "\n")
+    }
+
     fn json<T: DeserializeOwned>(&self, subject: &str) -> Result<T, String> {
         serde_json::from_str(self.get(subject)?)
             .map_err(|error| sanitize(&format!("invalid response: {error}")))
@@ -306,6 +343,7 @@ impl Responses<'_> {
             leader: (response.leader.0 != 0).then_some(response.leader.0),
             size: Bytes(response.db_size.0),
             quota,
+            version: sanitize(&response.version).parse().ok(),
         })
     }
 
@@ -361,6 +399,8 @@ struct StatusResponse {
     db_size: Uint64,
     #[serde(default)]
     db_size_quota: Uint64,
+    #[serde(default)]
+    version: String,
 }
 
 #[derive(Deserialize)]

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Hint, Pool, Role, ServerName};
@@ -32,13 +33,16 @@ pub struct EtcdMember {
 }
 
 /// A member's response to etcd's `Status` call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     /// ID of the leader that it follows, or `None` if it is not in contact with a quorum.
     pub leader: Option<u64>,
     /// Size of the database file, including free pages. The quota applies to this figure.
     pub size: Bytes,
     pub quota: Bytes,
+    /// The version of its binary, which the tag of its image need not match.
+    #[serde(default)]
+    pub version: Option<Version>,
 }
 
 /// A cluster-wide alarm. See "Maintenance" in the etcd documentation.
@@ -180,6 +184,15 @@ impl EtcdStatus {
             .iter()
             .filter_map(|member| member.status.clone().ok());
         statuses.max_by_key(MemberStatus::percent_of_quota)
+    }
+
+    /// Returns the version of the oldest member that has reported one.
+    pub fn oldest_version(&self) -> Option<&Version> {
+        let statuses = self
+            .members
+            .iter()
+            .filter_map(|member| member.status.as_ref().ok());
+        statuses.filter_map(|status| status.version.as_ref()).min()
     }
 
     pub fn has_alarm(&self, alarm: EtcdAlarm) -> bool {

@@ -56,7 +56,16 @@ impl NodeCheck<'_> {
             return;
         }
 
+        // The kubelet works, so none of the failures below can be the cause.
+        if fault.kind == FaultKind::KubeletPort {
+            self.blame_firewall(evidence, fault);
+            return;
+        }
+
         let Some(cause) = self.first_failure(evidence, fault.kind) else {
+            if self.blame_firewall(evidence, fault) {
+                return;
+            }
             if self.is_guess(fault, evidence) {
                 fault.explanation = Explanation::Unknown;
                 fault.cause.push_str("; the cause is unknown");
@@ -289,7 +298,7 @@ impl NodeCheck<'_> {
     }
 
     /// Returns whether the last inspection found that this node's etcd or API server does not work.
-    fn is_component_down(&self, component: &str) -> bool {
+    pub(super) fn is_component_down(&self, component: &str) -> bool {
         match component {
             "etcd" => self.etcd().is_some_and(|etcd| {
                 let member = etcd.member_on(self.health.pool, self.name);

@@ -39,6 +39,7 @@ impl PoolHealth<'_> {
         }
 
         // Faults that put the control plane at risk.
+        found.extend(self.unstable_control_plane());
         if let Some(etcd) = etcd {
             found.extend(self.extra_members(etcd));
             found.extend(database_size(etcd));
@@ -56,6 +57,10 @@ impl PoolHealth<'_> {
             found.extend(self.aggregated_api(cluster));
             found.extend(disruptions(cluster));
         }
+
+        // These come from the history, so they last while the API server is unreachable.
+        found.extend(self.upstream_dns());
+        found.extend(self.restarts());
 
         found.extend(self.failed_check());
 
@@ -382,7 +387,7 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
 }
 
 /// Returns the suffix that counts the items that a cause does not name.
-fn and_more(count: usize) -> String {
+pub(super) fn and_more(count: usize) -> String {
     if count == 0 {
         String::new()
     } else {

@@ -7,14 +7,19 @@
 //! node has at most one: the first of an ordered list of checks (`node.rs`). If that fault is only
 //! a symptom, the evidence from the host replaces its cause and remedy (`cause.rs`).
 //!
-//! Faults are derived again on every call. Only the time at which each began is stored, as a
-//! [`FaultOnset`], so that a brief one is not [reported](Fault::is_persistent).
+//! Faults are derived again on every call. The time at which each began is stored, as a
+//! [`FaultOnset`], so that a brief one is not [reported](Fault::is_persistent). Symptoms that come and
+//! go are counted in the [`history`].
 
 mod boot;
 mod cause;
 mod cluster;
+mod firewall;
+pub mod history;
+mod instability;
 mod node;
 mod packages;
+mod upstream_dns;
 
 use std::fmt;
 
@@ -77,11 +82,17 @@ pub enum FaultKind {
     VipFailover,
     /// No replica of kube-scheduler or kube-controller-manager is the leader, although one runs.
     LeaderElection,
+    /// etcd keeps stalling or being slow, or a component of the control plane keeps restarting.
+    UnstableControlPlane,
+    /// Another system container, containerd or a kubelet keeps restarting.
+    Restarts,
     CniMissing,
     KubeProxyMissing,
     #[serde(rename = "coredns")]
     #[strum(to_string = "coredns")]
     CoreDns,
+    /// CoreDNS runs, but its upstream resolver does not answer it.
+    UpstreamDns,
     /// An admission webhook fails closed and does not answer.
     Webhook,
     /// An aggregated API is unavailable, which blocks the deletion of namespaces.
@@ -105,6 +116,8 @@ pub enum FaultKind {
     /// kube-scheduler or kube-controller-manager is not running.
     ControlPlanePod,
     PodNetwork,
+    /// The kubelet reports to the API server, but accepts no connections from it.
+    KubeletPort,
     /// The node still has the startup taint, as after its Node was deleted and registered again.
     Untested,
     /// A disk, memory module, CPU or GPU has failed or is about to.
@@ -129,9 +142,12 @@ impl FaultKind {
             Self::VipConflict => "VIP conflict",
             Self::VipFailover => "no failover",
             Self::LeaderElection => "no leader",
+            Self::UnstableControlPlane => "unstable",
+            Self::Restarts => "restarts",
             Self::CniMissing => "no CNI",
             Self::KubeProxyMissing => "no kube-proxy",
             Self::CoreDns => "no DNS",
+            Self::UpstreamDns => "no upstream",
             Self::Webhook => "webhook down",
             Self::AggregatedApi => "API missing",
             Self::Workload => "workload down",
@@ -146,6 +162,7 @@ impl FaultKind {
             Self::ApiServer => "API down",
             Self::ControlPlanePod => "pod down",
             Self::PodNetwork => "no network",
+            Self::KubeletPort => "port closed",
             Self::Untested => "untested",
             Self::Hardware => "hardware",
             Self::Gpu => "no GPUs",
@@ -175,6 +192,7 @@ impl FaultKind {
                 | Self::ApiServer
                 | Self::ControlPlanePod
                 | Self::PodNetwork
+                | Self::KubeletPort
         )
     }
 
@@ -191,6 +209,7 @@ impl FaultKind {
                 | Self::Workload
                 | Self::ControlPlanePod
                 | Self::PodNetwork
+                | Self::KubeletPort
                 | Self::Gpu
         )
     }
@@ -207,13 +226,20 @@ impl FaultKind {
             | Self::Kubelet => 20,
             // The probe of the previous holder can take this long to show a failover.
             Self::VipConflict => 25,
-            Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::KubeProxyMissing => 30,
+            Self::CniMissing
+            | Self::CoreDns
+            | Self::UpstreamDns
+            | Self::ControlPlanePod
+            | Self::KubeletPort
+            | Self::KubeProxyMissing => 30,
             Self::HealthUnknown | Self::AggregatedApi => 45,
             Self::LeaderElection => 60,
             Self::Gpu => 120,
             Self::EtcdAlarm
             | Self::EtcdExtraMember
             | Self::EtcdSize
+            | Self::UnstableControlPlane
+            | Self::Restarts
             | Self::NotJoined
             | Self::KubeletCertificate
             | Self::NodeAddress

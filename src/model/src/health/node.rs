@@ -42,7 +42,7 @@ pub(super) struct NodeCheck<'a> {
     pub health: &'a PoolHealth<'a>,
     pub name: &'a ServerName,
     /// The address with which the server joined.
-    address: IpAddr,
+    pub address: IpAddr,
     /// `None` while SSH fails.
     pub facts: Option<&'a Facts>,
     /// `None` if the Node is missing or the API server is unreachable.
@@ -72,6 +72,7 @@ impl NodeCheck<'_> {
             Self::overlay,
             Self::silent_peer,
             // A node that works otherwise.
+            Self::kubelet_port,
             Self::hardware,
             Self::gpus,
         ];
@@ -600,54 +601,9 @@ impl NodeCheck<'_> {
         None
     }
 
-    /// Adds the firewall rules of this node or `peer` to `symptom`, or says that they show no cause.
-    fn lost_traffic(&self, symptom: String, peer: Option<&ServerName>) -> Diagnosis {
-        let pool = self.health.pool;
-        let port = pool.repos.vxlan_port();
-        let direct = if pool.repos.flannel_direct_routing {
-            " and packets with pod addresses"
-        } else {
-            ""
-        };
-
-        let mut ends = [self.name].into_iter().chain(peer);
-        let rule =
-            ends.find_map(|name| Some((name, self.health.evidence(name)?.firewall.first()?)));
-        let is_inspected = self
-            .health
-            .evidence(self.name)
-            .is_some_and(|evidence| evidence.is_thorough);
-
-        let check = format!("check that UDP port {port}{direct} passes between the nodes");
-        let (cause, hint) = match rule {
-            Some((server, rule)) => (
-                format!("{symptom}; the firewall of {server} has the rule `{rule}`"),
-                hint!(
-                    "allow UDP port {port}{direct} between the nodes; {} restores the rules of ufw and firewalld",
-                    suggest!("pool set-sources", "{}", pool.name)
-                ),
-            ),
-            None if is_inspected => (
-                format!(
-                    "{symptom}; the cause is unknown: its routes exist, and its firewall drops nothing"
-                ),
-                format!(
-                    "{check}, for example with {} on both",
-                    shell!("tcpdump -ni any udp port {}", port)
-                )
-                .into(),
-            ),
-            None => (symptom, check.into()),
-        };
-
-        // Flannel also writes its neighbour and forwarding entries again when it starts.
-        let remedy = Remedy::After(hint, NodeRemedy::RestartNetwork);
-        Diagnosis::new(FaultKind::PodNetwork, cause, remedy)
-    }
-
     /// Reports a running node that the inspecting control plane cannot reach through Flannel. If
     /// that control plane reaches none of several nodes, the fault is its own.
-    fn overlay(&self) -> Option<Diagnosis> {
+    pub(super) fn overlay(&self) -> Option<Diagnosis> {
         // This runs for every node and `covers` visits every member, so it is checked last.
         let status = self.health.recent_inspection()?.as_ref().ok()?;
         let overlay = status.overlay.as_ref()?;

@@ -30,6 +30,9 @@ pub struct Devices {
     #[serde(skip_serializing_if = "is_default")]
     pub nvidia_toolkit: bool,
     pub disks: Vec<Disk>,
+    /// Whether etcd's directory would be on solid-state storage. `false` if that is unknown.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_ssd_for_etcd: bool,
     /// Speed of the fastest network interface, in Mbit/s.
     pub link_speed: Option<u32>,
     /// Whether the server is a virtual machine.

@@ -1,6 +1,10 @@
 //! What `assets/steps/standalone/diagnose-node.sh` finds on a node. The output is untrusted, so it is bounded.
 
-use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
@@ -39,7 +43,8 @@ pub struct Evidence {
     pub is_thorough: bool,
     /// The services and containers that do not work.
     pub failures: Vec<Failure>,
-    /// The latest errors of the kubelet and containerd, as `(service, text)`, newest first.
+    /// The latest errors of the kubelet, containerd and the containers that keep restarting, as
+    /// `(component, text)`, newest first.
     pub errors: Vec<(String, String)>,
     /// The files that differ from what pooldeck installed.
     pub files: Vec<ChangedFile>,
@@ -58,6 +63,23 @@ pub struct Evidence {
     pub silent: BTreeSet<Ipv4Addr>,
     /// Rules of the host's firewall that drop packets.
     pub firewall: Vec<String>,
+    /// `ufw` or `firewalld`, if one is active.
+    pub firewall_manager: Option<String>,
+    /// The name servers that a new pod would get. Only read while an upstream of CoreDNS fails.
+    pub nameservers: Vec<IpAddr>,
+    /// How each failed upstream of CoreDNS responds to the host.
+    pub resolvers: BTreeMap<IpAddr, ResolverState>,
+}
+
+/// How a DNS resolver responds to CoreDNS's health check, which asks for the root's name servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::EnumString)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum ResolverState {
+    Answers,
+    /// It answers only if it need not ask another server, as in a site without internet access.
+    CannotRecurse,
+    Silent,
 }
 
 /// A systemd service or a system container that does not work. `Display` describes it and quotes its error.
@@ -198,6 +220,12 @@ impl Evidence {
                 self.silent.insert(subject.parse().ok()?);
             }
             "firewall" => self.firewall.push(quote(rest)),
+            "firewall-manager" => self.firewall_manager = plain_name(subject),
+            "nameserver" => self.nameservers.push(subject.parse().ok()?),
+            "resolver" => {
+                self.resolvers
+                    .insert(subject.parse().ok()?, text.parse().ok()?);
+            }
 
             _ => {
                 self.host.insert(HostChange::parse(key, subject)?);

@@ -19,5 +19,6 @@ pub(crate) mod source_report;
 pub(crate) mod ssh_option;
 pub mod stored_data;
 pub(crate) mod sudo_password;
+pub mod sync_latency;
 pub mod vm;
 pub mod warning;

@@ -37,6 +37,15 @@ pub struct Release {
 }
 
 impl Release {
+    /// Returns the version of etcd that kubeadm installs with the default patch release, if it is known.
+    pub fn etcd(&self) -> Option<Version> {
+        let tag = self
+            .images
+            .iter()
+            .find_map(|image| image.strip_prefix("etcd:"))?;
+        parse_etcd_tag(tag)
+    }
+
     /// Returns whether `version` is a patch release of this minor version.
     fn includes(&self, version: &Version) -> bool {
         (self.version.major, self.version.minor) == (version.major, version.minor)
@@ -147,6 +156,12 @@ impl Releases {
 /// Like [`Releases::parse`], with only the built-in minor versions.
 pub fn parse_version(text: &str) -> Result<Version, Diagnostic> {
     Releases::default().parse(text)
+}
+
+/// Returns etcd's version from the tag of its image, such as `3.7.0-0` or `v3.7.0`.
+pub fn parse_etcd_tag(tag: &str) -> Option<Version> {
+    let version = Version::parse(tag.strip_prefix('v').unwrap_or(tag)).ok()?;
+    Some(Version::new(version.major, version.minor, version.patch))
 }
 
 /// Formats the minor version: `1.37`.

@@ -3,4 +3,5 @@
 pub mod amount;
 pub mod checksum;
 pub mod json_bytes;
+pub mod metrics;
 pub mod plural;

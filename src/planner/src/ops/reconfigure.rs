@@ -372,12 +372,17 @@ fn prepare_api_servers(
 /// Returns the flags and mount paths that a `ClusterConfiguration` gives the static pods.
 fn managed_settings(configuration: &Value) -> Vec<String> {
     let mut settings = Vec::new();
-    for component in ["apiServer", "controllerManager", "scheduler"] {
+    for component in [
+        &configuration["etcd"]["local"],
+        &configuration["apiServer"],
+        &configuration["controllerManager"],
+        &configuration["scheduler"],
+    ] {
         for (list, key, prefix) in [
             ("extraArgs", "name", "--"),
             ("extraVolumes", "mountPath", ""),
         ] {
-            let items = configuration[component][list].as_array();
+            let items = component[list].as_array();
             let values = items
                 .into_iter()
                 .flatten()

@@ -19,6 +19,7 @@ use crate::{
     plan::{
         OnFailure, PlanContext, PlanError, StateChange, StepId, StepScope,
         builder::{self, StepBuilder},
+        checks::etcd_upgrade::EtcdUpgrade,
         command::CommandLine,
         config::{
             flannel,
@@ -92,6 +93,8 @@ struct Targets<'a> {
     nodes: BTreeMap<&'a ServerName, NodeWork>,
     /// The pool's sources with the new images, if Flannel is upgraded.
     flannel: Option<Repos>,
+    /// `None` unless a control plane gets another version of Kubernetes.
+    etcd: Option<EtcdUpgrade>,
 }
 
 impl Targets<'_> {
@@ -123,6 +126,9 @@ impl Operation for Upgrade {
         targets
             .nodes
             .retain(|name, _| !rollout.skipped.contains_key(*name));
+        if upgrades_control_plane(pool, &targets) {
+            targets.etcd = Some(EtcdUpgrade::check(context, pool, &targets.repos.version)?);
+        }
 
         if !self.surge || rollout.workers.is_empty() {
             let mut draft = self.draft(&rollout, &targets, None);
@@ -292,6 +298,7 @@ impl Upgrade {
             from: self.version.is_some().then(|| oldest.clone()),
             repos,
             nodes,
+            etcd: None,
             flannel: self.flannel.then(|| Repos {
                 flannel_image: inventory.flannel_image.clone(),
                 flannel_cni_plugin_image: inventory.flannel_cni_plugin_image.clone(),
@@ -462,7 +469,7 @@ impl Upgrade {
             summary.cautions.extend(end_of_life);
         }
 
-        if upgrades_control_plane(pool, targets) {
+        if let Some(etcd) = &targets.etcd {
             let check = if self.allow_removed_apis {
                 summary
                     .cautions
@@ -475,6 +482,7 @@ impl Upgrade {
                 format!("the run first {check}backs up the pool and pulls the images"),
                 "kubeadm also upgrades etcd, CoreDNS and kube-proxy, and renews the certificates; add-ons are not upgraded".to_owned(),
             ]);
+            etcd.describe(summary, pool);
         }
 
         let names = format::list(targets.names(|work| work.containerd), LISTED_SERVERS);

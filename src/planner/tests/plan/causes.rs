@@ -248,3 +248,30 @@ fn stopped_containerd_does_not_hide_a_broken_kubelet_configuration() {
     let valid = fault("unit containerd stopped", None);
     assert_eq!(valid.remedy, Remedy::Node(NodeRemedy::Restart));
 }
+
+#[test]
+fn closed_kubelet_port_offers_only_a_remedy_for_the_nodes_firewall() {
+    for (manager, offers_command) in [("", false), ("firewall-manager ufw", true)] {
+        let mut fixture = fleet_of(["c1", "w2"].map(server)).pool("web", "c1", &["w2"]);
+        let pool = &fixture.fleet.pools["web"];
+
+        let mut inspection = Inspection::healthy(pool, now());
+        let status = Arc::make_mut(&mut inspection).result.as_mut().unwrap();
+        status.silent_kubelets.insert(pool.members["w2"].address);
+        fixture.observed.pools.get_mut("web").unwrap().inspection = Some(inspection);
+
+        let output = format!("firewall :INPUT DROP\n{manager}\nend");
+        let status = fixture.observed.servers.get_mut("w2").unwrap();
+        status.facts.as_mut().unwrap().listeners = vec!["tcp 10250 kubelet".to_owned()];
+        status.evidence = Some(Arc::new(Evidence {
+            at: now(),
+            is_thorough: true,
+            ..Evidence::parse(&output, str::to_owned).unwrap()
+        }));
+
+        let health = PoolHealth::new(&fixture.fleet, &fixture.observed, pool, now());
+        let hint = health.node_fault(&name("w2")).unwrap().hint();
+        assert!(hint.contains("allow TCP port 10250 from"), "{hint}");
+        assert_eq!(hint.contains("pool set-sources"), offers_command, "{hint}");
+    }
+}

@@ -407,3 +407,17 @@ fn only_untainted_control_plane_is_tested_after_the_workers() {
     });
     assert!(control_plane.needs.contains(&worker.id));
 }
+
+#[test]
+fn control_plane_is_the_smallest_server_with_an_ssd() {
+    let fixture = fleet_of([
+        server("s01").size(2, 4),
+        server("s02").size(4, 8).ssd(),
+        server("s03").size(8, 16).ssd(),
+        server("s04").size(16, 32),
+    ]);
+
+    let plan = fixture.plan(&create("web", 16, 0).into()).unwrap();
+
+    assert_eq!(plan.control_planes, [name("s02")]);
+}

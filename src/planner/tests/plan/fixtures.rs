@@ -175,6 +175,9 @@ impl TestServer {
     pub fn routing(self, route: &str) -> Self {
         self.facts(|facts| facts.routes.push(route.to_owned()))
     }
+    pub fn ssd(self) -> Self {
+        self.facts(|facts| facts.devices.has_ssd_for_etcd = true)
+    }
     pub fn clock(self, ahead: f64) -> Self {
         self.facts(|facts| facts.clock_ahead = ahead)
     }

@@ -12,6 +12,7 @@ mod create;
 mod desired_size;
 mod drill;
 mod fixtures;
+mod instability;
 mod lint;
 mod maintain;
 mod network;

@@ -54,7 +54,18 @@ fn rejects_server_with_overlapping_network() {
         .plan(&Request::Resize(request))
         .unwrap_err()
         .to_string();
-    assert!(error.contains("overlaps the CIDRs of web"), "{error}");
+    let expected = format!("its route {own} overlaps the pod CIDR {pods} of web");
+    assert!(error.contains(&expected), "{error}");
+}
+
+#[test]
+fn broader_route_is_no_conflict() {
+    let mut fixture = web();
+    fixture.add(server("s09").routing("10.0.0.0/8"));
+    let mut request = resize("web", "", "");
+    request.add = [name("s09")].into();
+
+    fixture.plan(&Request::Resize(request)).unwrap();
 }
 
 #[test]

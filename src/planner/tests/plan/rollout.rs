@@ -1,6 +1,8 @@
 //! Planning upgrades and reconfigurations.
 
-use pooldeck_model::{NodeStatus, Repos, RunId, ScriptVerb};
+use std::sync::Arc;
+
+use pooldeck_model::{NodeStatus, Repos, RunId, ScriptVerb, cluster::control_plane::Inspection};
 use pooldeck_planner::{
     ops::{Create, Plan, Reconfigure, RepairPool, Request, Upgrade},
     plan::{
@@ -12,7 +14,7 @@ use pooldeck_planner::{
 };
 use serde_json::{Value, json};
 
-use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};
+use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, server};
 
 /// A pool at v1.36.8 with workers w4 to w7 and control planes counted from c1.
 fn web(control_planes: u8) -> TestFleet {
@@ -374,4 +376,44 @@ fn inventory_adds_an_untested_release() {
     }
     let unknown = fixture.plan(&request).unwrap().summary.unknown.join("\n");
     assert!(unknown.contains("v1.39.2 is untested"), "{unknown}");
+}
+
+/// Returns a pool at v1.36.8 whose only etcd member runs `version`.
+fn web_with_etcd(version: &str) -> TestFleet {
+    let mut fixture = web(1);
+    let mut inspection = Inspection::healthy(&fixture.fleet.pools["web"], now());
+
+    let status = Arc::make_mut(&mut inspection).result.as_mut().unwrap();
+    let etcd = status.etcd.as_mut().unwrap().as_mut().unwrap();
+    etcd.members[0].status.as_mut().unwrap().version = version.parse().ok();
+
+    fixture.observed.pools.get_mut("web").unwrap().inspection = Some(inspection);
+    fixture
+}
+
+#[test]
+fn preview_says_what_happens_to_etcd() {
+    for (etcd, target, changes, is_too_old) in [
+        ("3.6.17", "1.37.3", true, false),
+        ("3.6.8", "1.37.3", true, true),
+        ("3.6.8", "1.36.9", false, false),
+    ] {
+        let summary = plan(&web_with_etcd(etcd), upgrade(target)).summary;
+
+        let cautions = summary.cautions.join("\n");
+        let change = format!("etcd changes from {etcd} to 3.7");
+        assert_eq!(cautions.contains(&change), changes, "{cautions}");
+        assert_eq!(
+            cautions.contains("3.6.11 or newer"),
+            is_too_old,
+            "{cautions}"
+        );
+    }
+}
+
+#[test]
+fn etcd_cannot_skip_a_minor_version() {
+    let error = web_with_etcd("3.5.30").plan(&upgrade("1.37.3").into());
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("from 3.5.30 to 3.7"), "{error}");
 }

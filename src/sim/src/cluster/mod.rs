@@ -86,6 +86,8 @@ pub struct SimCluster {
     /// Fault injection: etcd rejects writes.
     pub etcd_alarm: Option<EtcdAlarm>,
     pub etcd_size: Bytes,
+    /// Fault injection: how often etcd has stalled. Only the API servers' counters show it.
+    pub etcd_stalls: u32,
     /// Fault injection: they are reported, but reject nothing.
     pub broken_webhooks: Vec<BrokenWebhook>,
     /// Fault injection: aggregated APIs to report as unavailable. Simulated requests still succeed.
@@ -170,6 +172,7 @@ impl SimCluster {
             broken_webhooks: Vec::new(),
             unavailable_apis: Vec::new(),
             leaderless: Vec::new(),
+            etcd_stalls: 0,
             protected_grants: Vec::new(),
             nodes: BTreeMap::new(),
             pods: Vec::new(),

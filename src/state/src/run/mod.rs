@@ -99,7 +99,7 @@ use jiff::{SignedDuration, Timestamp};
 pub use pooldeck_model::cluster::blocked_pod::{BlockCause, BlockedPod};
 use pooldeck_model::{
     Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName,
-    cluster::termination::UncleanStops,
+    cluster::termination::UncleanStops, host::sync_latency::SyncLatency,
 };
 use pooldeck_planner::{
     ops::Plan,
@@ -194,6 +194,8 @@ pub struct Run {
     pub results: BTreeMap<pooldeck_planner::steps::Action, StepResult>,
     /// What the servers of a shutdown have reported about their containers. Each has its own result.
     unclean_stops: Vec<UncleanStops>,
+    /// What the new control planes have measured. Each has its own result.
+    sync_latencies: BTreeMap<ServerName, SyncLatency>,
     /// When steps continued after a pause, a wait or a change of captain.
     continued_at: Vec<Timestamp>,
     /// Number of events applied, which is also the next sequence number.
@@ -437,6 +439,7 @@ impl Run {
             recovered: BTreeSet::new(),
             results: BTreeMap::new(),
             unclean_stops: Vec::new(),
+            sync_latencies: BTreeMap::new(),
             continued_at: Vec::new(),
             events: 0,
             last_event_at: record.accepted,
@@ -737,6 +740,9 @@ impl Run {
                     self.recovered.clear();
                 }
                 self.unclean_stops.extend(result.unclean_stops());
+                if let Some(latency) = result.sync_latency() {
+                    self.sync_latencies.insert(latency.server.clone(), latency);
+                }
                 self.results.insert(result.action, result.clone());
             }
             EventKind::Continued { run } => self.next = Some(*run),

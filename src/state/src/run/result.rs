@@ -1,6 +1,9 @@
 //! The results that steps report. A node writes them, so only values of the expected type are journaled.
 
-use pooldeck_model::script::script_output::{self, RecordTag};
+use pooldeck_model::{
+    host::sync_latency::SyncLatency,
+    script::script_output::{self, RecordTag},
+};
 use pooldeck_planner::{
     plan::script::step_results,
     steps::{Action, NodeEffect},
@@ -42,9 +45,24 @@ impl StepResult {
     pub fn decode<T: DeserializeOwned>(&self) -> Option<T> {
         T::deserialize(&self.value).ok()
     }
+
+    /// Returns the value, if the step is the one that measures a disk.
+    pub(super) fn sync_latency(&self) -> Option<SyncLatency> {
+        if self.action != step_results::DISK_MEASURER {
+            return None;
+        }
+        self.decode()
+    }
 }
 
 impl Run {
+    /// Returns what the operator should know although no step has failed: the disks too slow for etcd.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.sync_latencies
+            .values()
+            .filter_map(SyncLatency::warning)
+    }
+
     /// Returns the duration of the first reboot, or `None` if the node may have been Ready long
     /// before the run noticed.
     pub(super) fn reboot_seconds(&self) -> Option<u32> {

@@ -1,9 +1,11 @@
 //! Suppresses the faults that a confirmed run is expected to cause.
 
+use std::ops::RangeInclusive;
+
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{
-    Pool, Role, ServerName,
-    health::{Fault, FaultKind, PoolHealth},
+    Pool, PoolName, Role, ServerName,
+    health::{Fault, FaultKind, PoolHealth, history::HealthHistory},
 };
 use pooldeck_planner::{
     ops::Request,
@@ -12,12 +14,57 @@ use pooldeck_planner::{
 };
 
 use crate::{
-    run::{StepProgress, StepState},
+    run::{Run, StepProgress, StepState},
     store::snapshot::Snapshot,
 };
 
 /// Time for probes and the cluster watch to reconnect and observe the result of a step.
 pub(super) const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
+
+/// Returns the pool's history with its latest observations, without the symptoms that runs have caused.
+pub fn updated_history(snapshot: &Snapshot, name: &PoolName) -> HealthHistory {
+    let pool = snapshot.fleet.pools.get(name);
+    let Some((pool, cluster)) = pool.zip(snapshot.observed.pools.get(name)) else {
+        return HealthHistory::default();
+    };
+
+    // Every node depends on the control planes.
+    let is_planned = |server: &ServerName, period: RangeInclusive<Timestamp>| {
+        let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        let mut servers = control_planes.chain([server]);
+        servers.any(|server| was_changing(snapshot, server, &period))
+    };
+
+    let mut history = cluster.history.clone();
+    history.update(pool, &snapshot.observed, &is_planned);
+    history
+}
+
+/// Returns whether [`is_changing`] held for the server at any time of a past `period`.
+fn was_changing(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    period: &RangeInclusive<Timestamp>,
+) -> bool {
+    let had_settled = |end: Timestamp| period.start().duration_since(end) > SETTLE_TIME;
+    let runs = snapshot.runs.values();
+
+    runs.filter(|run| run.is_open() || !had_settled(run.last_event_at))
+        .any(|run| {
+            let steps = run.steps_on(name);
+            let mut changes =
+                steps.filter(|(step, progress)| can_cause_faults(step) && progress.changes);
+            changes.any(|(_, progress)| {
+                let is_running =
+                    run.is_open() && run.paused.is_none() && progress.ended_at.is_none();
+                let end = progress.ended_at.unwrap_or(run.last_event_at);
+                progress
+                    .started_at
+                    .is_some_and(|start| start <= *period.end())
+                    && (is_running || !had_settled(end))
+            })
+        })
+}
 
 /// Returns the pool's own faults that have lasted, except those that a run is expected to cause.
 pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fault> {
@@ -27,8 +74,11 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
         return Vec::new();
     }
 
-    let mut control_planes = pool.with_role(Role::ControlPlane);
-    let is_changing = control_planes.any(|(name, _)| is_changing(snapshot, name, now));
+    let may_be_planned = |fault: &Fault| {
+        let control_planes = pool.with_role(Role::ControlPlane);
+        let mut runs = control_planes.flat_map(|(name, _)| changing_runs(snapshot, name, now));
+        runs.any(|run| !predates(fault, run))
+    };
     let is_down = is_api_down(snapshot, pool, now);
     faults.retain(|fault| match fault.kind {
         FaultKind::EtcdQuorum
@@ -39,7 +89,7 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
         | FaultKind::VipConflict
         | FaultKind::VipFailover
         | FaultKind::LeaderElection
-        | FaultKind::HealthUnknown => !is_changing,
+        | FaultKind::HealthUnknown => !may_be_planned(fault),
         _ => true,
     });
     faults
@@ -84,20 +134,39 @@ pub(super) fn is_api_down(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> b
 
 /// Returns whether a step that can cause a fault is running on the server, or has only just ended.
 pub(super) fn is_changing(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
-    has_active_step(snapshot, name, now, |step| {
-        !matches!(
-            step.action,
-            Action::Gate
-                | Action::AwaitPods
-                | Action::Cordon
-                | Action::Drain
-                | Action::Uncordon
-                | Action::Backup
-                | Action::VerifyPool
-                | Action::VerifyRollout
-                | Action::VerifyWorkloads
-        )
-    })
+    changing_runs(snapshot, name, now).next().is_some()
+}
+
+/// Returns the runs for which [`is_changing`] holds.
+fn changing_runs<'a>(
+    snapshot: &'a Snapshot,
+    name: &'a ServerName,
+    now: Timestamp,
+) -> impl Iterator<Item = &'a Run> {
+    let runs = snapshot.runs.values();
+    runs.filter(move |run| is_active(run, name, now, can_cause_faults))
+}
+
+/// Returns whether the fault began before the run, which then neither explains nor ends it.
+pub(super) fn predates(fault: &Fault, run: &Run) -> bool {
+    fault
+        .since
+        .is_some_and(|since| since <= run.record.accepted)
+}
+
+const fn can_cause_faults(step: &Step) -> bool {
+    !matches!(
+        step.action,
+        Action::Gate
+            | Action::AwaitPods
+            | Action::Cordon
+            | Action::Drain
+            | Action::Uncordon
+            | Action::Backup
+            | Action::VerifyPool
+            | Action::VerifyRollout
+            | Action::VerifyWorkloads
+    )
 }
 
 /// Returns whether a run is rebooting the server or has only just verified its reboot.
@@ -115,21 +184,35 @@ fn has_active_step(
     now: Timestamp,
     is_relevant: impl Fn(&Step) -> bool,
 ) -> bool {
-    snapshot
-        .runs
-        .values()
-        .filter(|run| run.is_open() || now.duration_since(run.last_event_at) < SETTLE_TIME)
-        .any(|run| {
-            run.steps_on(name)
-                .filter(|(step, progress)| is_relevant(step) && progress.changes)
-                .any(|(_, progress)| match progress.state {
-                    StepState::Running => true,
-                    // A paused step has no deadline, so it could hide an outage indefinitely.
-                    StepState::Retrying { .. } => run.paused.is_none(),
-                    StepState::Verified => just_ended(progress, now),
-                    _ => false,
-                })
+    let mut runs = snapshot.runs.values();
+    runs.any(|run| is_active(run, name, now, &is_relevant))
+}
+
+/// Like [`has_active_step`], for one run.
+fn is_active(
+    run: &Run,
+    name: &ServerName,
+    now: Timestamp,
+    is_relevant: impl Fn(&Step) -> bool,
+) -> bool {
+    if !is_recent(run, now) {
+        return false;
+    }
+
+    run.steps_on(name)
+        .filter(|(step, progress)| is_relevant(step) && progress.changes)
+        .any(|(_, progress)| match progress.state {
+            StepState::Running => true,
+            // A paused step has no deadline, so it could hide an outage indefinitely.
+            StepState::Retrying { .. } => run.paused.is_none(),
+            StepState::Verified => just_ended(progress, now),
+            _ => false,
         })
+}
+
+/// Returns whether the run is open, or has ended within [`SETTLE_TIME`].
+pub(super) fn is_recent(run: &Run, now: Timestamp) -> bool {
+    run.is_open() || now.duration_since(run.last_event_at) < SETTLE_TIME
 }
 
 pub(super) fn just_ended(progress: &StepProgress, now: Timestamp) -> bool {

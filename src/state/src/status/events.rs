@@ -266,6 +266,7 @@ pub fn result_lines(run: &Run, shown: &mut ShownErrors) -> Vec<String> {
     for (server, cause) in run.unresolved_causes() {
         lines.push(format!("cause: on {server}, {cause}"));
     }
+    lines.extend(run.warnings().map(|warning| format!("warning: {warning}")));
 
     let Some(outcome) = &run.outcome else {
         return lines;

@@ -15,7 +15,7 @@ mod certificates;
 pub mod deadlines;
 pub mod details;
 pub mod doctor;
-mod downtime;
+pub mod downtime;
 pub mod drill;
 pub mod events;
 pub mod failover;
@@ -56,7 +56,7 @@ use pooldeck_model::{
     host::power::BmcStatus,
     usage::Utilization,
 };
-use pooldeck_planner::plan::{Action, RunsOn};
+use pooldeck_planner::plan::{Action, RunsOn, config::cidr};
 
 pub use self::{
     alerts::{Alert, AlertKind, AlertTarget, Area},
@@ -270,6 +270,11 @@ impl FleetStatus {
         {
             findings = status.findings();
             findings.extend(BmcStatus::of(fleet, observed, &row.name).and_then(BmcStatus::finding));
+            if let Some(facts) = &status.facts
+                && row.is_spare()
+            {
+                findings.extend(cidr::findings(fleet, facts));
+            }
         }
 
         if let Some(report) = self.source_report(row) {

@@ -287,7 +287,6 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hi
         ServerCondition::NotCordoned => "run `kubectl cordon`, or end the maintenance",
         ServerCondition::NotListed => "add it back to the inventory, or remove it from its pool",
         ServerCondition::Overloaded => "find the cause with `top` and `dmesg`",
-        ServerCondition::Waiting => "see its run for the cause",
         ServerCondition::Pressure(PressureKind::Memory) => "add a server, or set memory limits",
         ServerCondition::Pressure(PressureKind::Disk) => {
             "check `du -xhd1 /var/lib`; the kubelet reports it for 5 more minutes after space is freed"

@@ -452,6 +452,9 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
     for (server, cause) in run.unresolved_causes() {
         text.finding(Health::Down, &format!("On {server}, {cause}"));
     }
+    for warning in run.warnings() {
+        text.finding(Health::Degraded, &warning);
+    }
     list_partial_changes(run, text);
 
     match &run.outcome {

@@ -18,7 +18,7 @@ use crate::plan::{
             self, can_be_control_plane, contains, control_plane_hint, named_control_planes,
             selector_mismatch, shortage, spread_over_zones, worker_option,
         },
-        rank::{self, Rank},
+        rank::Rank,
         surplus,
         worker_option::WorkerOption,
         workers::{self, WorkerQuery},
@@ -249,8 +249,9 @@ pub(super) fn place<'a>(
                 && suits_control_plane(request, spare)
         })
         .collect();
-    let size = |candidate: &Candidate<'_>| rank::score(candidate.capacity);
-    eligible.sort_unstable_by_key(|spare| (specialization(spare), size(spare), spare.name()));
+    eligible.sort_unstable_by_key(|&spare| {
+        (specialization(spare), placement::control_plane_rank(spare))
+    });
 
     // If no server qualifies, the cause may be a virtual IP in the wrong subnet.
     if let Some(vip) = vip
@@ -265,7 +266,7 @@ pub(super) fn place<'a>(
     }
 
     let count = usize::from(request.control_planes);
-    let Some(smallest) = spread_over_zones(&named, &eligible, count, &[], size) else {
+    let Some(smallest) = spread_over_zones(&named, &eligible, count, &[]) else {
         let available = named.len() + eligible.len();
         return Err(too_few_control_planes(request, available, compatible.len()));
     };
@@ -283,7 +284,7 @@ pub(super) fn place<'a>(
         eligible.len()
     };
     for skipped in 0..attempts {
-        let Some(chosen) = spread_over_zones(&named, &eligible[skipped..], count, &[], size) else {
+        let Some(chosen) = spread_over_zones(&named, &eligible[skipped..], count, &[]) else {
             break;
         };
 

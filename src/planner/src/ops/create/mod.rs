@@ -337,7 +337,9 @@ fn build_draft(
     draft.policy.awaits_cni = awaits_cni;
     draft.incoming(&incoming, |name, role| match role {
         _ if request.names(name) => "requested by name".to_owned(),
-        Role::ControlPlane => control_plane_reason(&pool, &placement),
+        Role::ControlPlane => {
+            control_plane_reason(&pool, &placement, placement::storage_reason(context, name))
+        }
         Role::Worker => {
             let reason = placement.reason.as_deref();
             reason.unwrap_or("needed for the pods").to_owned()
@@ -441,18 +443,18 @@ fn await_gpus(
 }
 
 /// Explains why the control planes that the request does not name were selected.
-fn control_plane_reason(pool: &Pool, placement: &Placement<'_>) -> String {
+fn control_plane_reason(pool: &Pool, placement: &Placement<'_>, storage: &str) -> String {
     if !placement.smallest && pool.runs_workloads(Role::ControlPlane) {
         return "large enough for the workloads".to_owned();
     }
 
     let which = if pool.control_planes == 1 {
-        "smallest eligible server"
+        format!("smallest eligible server{storage}")
     } else {
-        "smallest eligible servers across zones"
+        format!("smallest eligible servers{storage} across zones")
     };
     if placement.smallest {
-        which.to_owned()
+        which
     } else {
         format!("{which} not needed for workers")
     }

@@ -283,7 +283,8 @@ impl Restore {
             if named.contains(name) {
                 "requested by name".to_owned()
             } else {
-                "smallest eligible server across zones".to_owned()
+                let storage = placement::storage_reason(context, name);
+                format!("smallest eligible server{storage} across zones")
             }
         });
         draft.outgoing(&outgoing, |name, _| old.describe(name).to_owned());
@@ -426,7 +427,7 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
 
     if archive.pool.version != pool.version {
         summary.cautions.push(format!(
-            "the control planes run {}, like the pool's nodes",
+            "the upgrade is not undone: the control planes run {} and its etcd, like the pool's nodes",
             pool.version
         ));
     }

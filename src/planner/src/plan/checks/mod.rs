@@ -1,6 +1,7 @@
 //! Checks that reject a request or add warnings to its preview.
 
 pub(crate) mod availability;
+pub(crate) mod etcd_upgrade;
 pub mod health;
 pub(crate) mod local_volumes;
 pub(crate) mod next_boot;

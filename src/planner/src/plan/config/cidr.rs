@@ -1,12 +1,13 @@
 //! Allocates and validates pod and service CIDRs.
 //!
 //! A pool's CIDRs must not overlap any network used by a spare, another pool or the captain's host.
+//! A broader route, such as one for all of 10.0.0.0/8, is only avoided: the pool's routes take precedence.
 //! Root on another pool's server can report any route, so those are only avoided where possible.
 
 use std::{net::Ipv4Addr, ops::RangeInclusive};
 
 use ipnet::Ipv4Net;
-use pooldeck_model::{Facts, Fleet, Observed, Pool, ServerName};
+use pooldeck_model::{Facts, Fleet, Observed, Pool, PreflightFinding, ServerName};
 
 use crate::plan::{PlanError, Site, format};
 
@@ -46,6 +47,8 @@ struct UsedNetwork {
     owner: String,
     /// The server that reports it is controlled by another pool or by a token.
     is_untrusted: bool,
+    /// It is the destination of a route, and not an address or a subnet of the server itself.
+    is_route: bool,
 }
 
 impl UsedNetwork {
@@ -54,7 +57,14 @@ impl UsedNetwork {
             net,
             owner,
             is_untrusted: false,
+            is_route: false,
         }
+    }
+
+    /// Returns whether a pool may not use `cidr` because of this network.
+    fn forbids(&self, cidr: Ipv4Net) -> bool {
+        let is_summary = self.is_route && is_broader(self.net, cidr);
+        overlaps(self.net, cidr) && !self.is_untrusted && !is_summary
     }
 }
 
@@ -120,7 +130,8 @@ pub(crate) fn choose(
     Ok((pods, services))
 }
 
-/// Returns a caution for each CIDR of a new pool that overlaps a route of another pool's server.
+/// Returns a caution for each CIDR of a new pool that overlaps a broader route, or a network of another pool's
+/// server.
 pub(crate) fn cautions(
     fleet: &Fleet,
     observed: &Observed,
@@ -139,24 +150,57 @@ pub(crate) fn cautions(
         .filter_map(|(what, net)| {
             let owner = &overlap(net, &used)?.owner;
             Some(format!(
-                "the {what} CIDR {net} overlaps {owner}; this pool's pods cannot reach that network"
+                "the {what} CIDR {net} overlaps {owner}; this pool cannot reach other hosts in {net}"
             ))
         })
         .collect()
 }
 
-/// Returns a network of the server that overlaps the pool's CIDRs and would become unreachable
-/// after joining.
-pub(crate) fn conflicting_network<'a>(pool: &Pool, facts: &'a Facts) -> Option<&'a str> {
-    facts
-        .routes
-        .iter()
-        .chain(&facts.addresses)
-        .map(String::as_str)
-        .find(|text| {
-            parse_network(text)
-                .is_some_and(|net| overlaps(net, pool.pod_cidr) || overlaps(net, pool.service_cidr))
-        })
+/// Returns a warning for each pool that a spare cannot join because of its addresses or routes.
+pub fn findings(fleet: &Fleet, facts: &Facts) -> Vec<PreflightFinding> {
+    let pools = fleet.pools.values();
+    pools.filter_map(|pool| conflict(pool, facts)).collect()
+}
+
+/// Describes an address or route of the server that competes with the pool's CIDRs.
+pub(crate) fn conflict(pool: &Pool, facts: &Facts) -> Option<PreflightFinding> {
+    for (text, network) in networks_of(facts) {
+        for (what, cidr) in [("pod", pool.pod_cidr), ("service", pool.service_cidr)] {
+            if !network.forbids(cidr) {
+                continue;
+            }
+
+            let (kind, change) = if network.is_route {
+                ("route", "remove that route")
+            } else {
+                ("address", "move that interface to another subnet")
+            };
+            let name = &pool.name;
+            let message = format!("its {kind} {text} overlaps the {what} CIDR {cidr} of {name}");
+            let remedy = format!("{change} before it joins {name}, or use it in another pool");
+            return Some(PreflightFinding::warning("cidr-overlap", &message, &remedy));
+        }
+    }
+    None
+}
+
+/// Returns the addresses and then the routes of a server, each with its text and without an owner.
+fn networks_of(facts: &Facts) -> impl Iterator<Item = (&String, UsedNetwork)> {
+    let addresses = facts.addresses.iter().map(|text| (text, false));
+    let routes = facts.routes.iter().map(|text| (text, true));
+    addresses.chain(routes).filter_map(|(text, is_route)| {
+        let network = UsedNetwork {
+            is_route,
+            ..UsedNetwork::trusted(parse_network(text)?, String::new())
+        };
+        Some((text, network))
+    })
+}
+
+/// Returns whether `route` has `cidr` as a part. The kernel prefers the longer prefixes of the pod network,
+/// and kube-proxy translates a Service's address before it is routed.
+fn is_broader(route: Ipv4Net, cidr: Ipv4Net) -> bool {
+    route.contains(&cidr) && route != cidr
 }
 
 /// Returns whether two CIDRs share an address, in which case one contains the other.
@@ -185,10 +229,10 @@ fn used_networks(
     let mut used = Vec::new();
     for text in &site.networks {
         if let Some(net) = parse_network(text) {
-            used.push(UsedNetwork::trusted(
-                net,
-                format!("{text} on the captain's host"),
-            ));
+            used.push(UsedNetwork {
+                is_route: true,
+                ..UsedNetwork::trusted(net, format!("{text} on the captain's host"))
+            });
         }
     }
 
@@ -207,15 +251,11 @@ fn used_networks(
     for (name, status) in &observed.servers {
         let Some(facts) = &status.facts else { continue };
         let is_untrusted = !members.contains(&name) && !fleet.owners(name).is_empty();
-        for text in facts.routes.iter().chain(&facts.addresses) {
-            if let Some(net) = parse_network(text) {
-                used.push(UsedNetwork {
-                    net,
-                    owner: format!("{text} on {name}"),
-                    is_untrusted,
-                });
-            }
-        }
+        used.extend(networks_of(facts).map(|(text, network)| UsedNetwork {
+            owner: format!("{text} on {name}"),
+            is_untrusted,
+            ..network
+        }));
     }
     used
 }
@@ -227,7 +267,7 @@ fn overlap(net: Ipv4Net, used: &[UsedNetwork]) -> Option<&UsedNetwork> {
         .min_by_key(|other| other.is_untrusted)
 }
 
-/// Returns `net` unless it has host bits, or overlaps a special-purpose block or a trusted network.
+/// Returns `net` unless it has host bits, or overlaps a special-purpose block, or a used network forbids it.
 fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, PlanError> {
     if net.trunc() != net {
         return Err(invalid_cidr(
@@ -241,7 +281,7 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
         return Err(invalid_cidr(what, net, reason));
     }
 
-    match overlap(net, used).filter(|other| !other.is_untrusted) {
+    match used.iter().find(|other| other.forbids(net)) {
         Some(other) => Err(invalid_cidr(
             what,
             net,
@@ -251,8 +291,7 @@ fn check(what: &str, net: Ipv4Net, used: &[UsedNetwork]) -> Result<Ipv4Net, Plan
     }
 }
 
-/// Returns the first default /16 that overlaps nothing, or else the first that overlaps only untrusted
-/// networks.
+/// Returns the first default /16 that overlaps nothing, or else the first that no network forbids.
 fn first_free(
     what: &str,
     second_octets: &[RangeInclusive<u8>],
@@ -273,7 +312,7 @@ fn first_free(
         return Ok(free);
     }
     candidates
-        .find(|net| overlap(*net, used).is_some_and(|other| other.is_untrusted))
+        .find(|net| !used.iter().any(|other| other.forbids(*net)))
         .ok_or_else(|| {
             PlanError::precondition(
                 format!("no free {what} CIDR: every default /16 overlaps a network in use"),

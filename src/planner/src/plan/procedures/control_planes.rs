@@ -172,12 +172,12 @@ pub fn select<'s, 'a>(
         .filter(|spare| spare.capacity.covers(needed));
     eligible.truncate(sufficient.count().max(count.saturating_sub(chosen.len())));
 
-    eligible.sort_unstable_by_key(|spare| (size(spare), spare.name()));
+    eligible.sort_unstable_by_key(|&spare| placement::control_plane_rank(spare));
     let zones: Vec<_> = staying
         .iter()
         .filter_map(|name| context.zone(name))
         .collect();
-    placement::spread_over_zones(&chosen, &eligible, count, &zones, size).ok_or_else(|| {
+    placement::spread_over_zones(&chosen, &eligible, count, &zones).ok_or_else(|| {
         PlanError::precondition(
             format!(
                 "not enough spares for the control plane: {count} needed, {} eligible",
@@ -367,7 +367,7 @@ impl ControlPlaneChange<'_> {
         draft.policy.awaits_cni = change.awaits_cni;
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.policy.groups = vec![ServerGroup::all(incoming.iter().chain(&present.leaving))];
-        self.record_member_changes(&mut draft, &incoming, &outgoing, &present.failed);
+        self.record_member_changes(&mut draft, context, &incoming, &outgoing, &present.failed);
 
         let after = without(&during, &outgoing);
         draft.baseline(context, pool);
@@ -383,6 +383,7 @@ impl ControlPlaneChange<'_> {
     fn record_member_changes<R>(
         &self,
         draft: &mut Draft<R>,
+        context: &PlanContext<'_>,
         incoming: &[ServerName],
         outgoing: &[ServerName],
         failed: &[ServerName],
@@ -391,7 +392,8 @@ impl ControlPlaneChange<'_> {
             if self.add.contains(name) {
                 "requested by name".to_owned()
             } else {
-                "smallest eligible server across zones".to_owned()
+                let storage = placement::storage_reason(context, name);
+                format!("smallest eligible server{storage} across zones")
             }
         });
 

@@ -220,6 +220,9 @@ fn add_pool_env<R: PlanRequest>(script: &mut Env, step: &Step, plan: &Plan<R>, e
     }
     if step.action == Action::Preflight {
         script.extend(preflight(pool, plan.creates_pool()));
+        if pool.is_control_plane(&step.target) && !pool.external_etcd {
+            script.insert("POOLDECK_RUNS_ETCD".to_owned(), "1".to_owned());
+        }
     }
     script.extend(action_env(pool, step, plan, env));
 }

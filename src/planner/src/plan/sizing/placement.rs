@@ -8,6 +8,7 @@ use pooldeck_model::{
 
 use super::{
     candidates::{Candidate, Exclusion, Survey},
+    rank,
     worker_option::WorkerOption,
 };
 use crate::plan::{
@@ -89,8 +90,8 @@ pub(crate) fn retain_compatible_with(
                 candidate.facts.arch, pool.name
             ));
         }
-        if let Some(net) = cidr::conflicting_network(pool, candidate.facts) {
-            return Some(format!("network {net} overlaps the CIDRs of {}", pool.name));
+        if let Some(conflict) = cidr::conflict(pool, candidate.facts) {
+            return Some(conflict.message);
         }
         let reason = repos::incompatibility(version.as_ref()?, &pool.repos, candidate.facts)?;
         Some(format!(
@@ -203,6 +204,29 @@ pub(crate) fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> 
     chosen.iter().any(|other| other.name() == candidate.name())
 }
 
+/// Orders the candidates for a control plane: those with solid-state storage first, because etcd
+/// syncs every write, and then by size.
+pub(crate) fn control_plane_rank<'c>(candidate: &'c Candidate<'_>) -> (bool, u128, &'c ServerName) {
+    (
+        !candidate.facts.devices.has_ssd_for_etcd,
+        rank::score(candidate.capacity),
+        candidate.name(),
+    )
+}
+
+/// Returns the words that follow "smallest eligible server" in a preview if its storage has ranked it first.
+pub(crate) fn storage_reason(context: &PlanContext<'_>, name: &ServerName) -> &'static str {
+    let has_ssd = |name| Some(context.facts(name)?.devices.has_ssd_for_etcd);
+
+    // The storage is no reason in a fleet that has only SSDs.
+    let mut servers = context.fleet.servers.keys();
+    if has_ssd(name) == Some(true) && servers.any(|other| has_ssd(other) == Some(false)) {
+        " with an SSD"
+    } else {
+        ""
+    }
+}
+
 /// Selects `count` servers to become control planes. It takes every server that the operator
 /// requested (`named`), and fills the remaining places from `eligible`.
 ///
@@ -213,8 +237,8 @@ pub(crate) fn spread_over_zones<'b, 'a>(
     eligible: &[&'b Candidate<'a>],
     count: usize,
     occupied: &[&str],
-    size: impl Fn(&Candidate<'_>) -> u128,
 ) -> Option<Vec<&'b Candidate<'a>>> {
+    let size = |candidate: &Candidate<'_>| rank::score(candidate.capacity);
     let mut chosen = named.to_vec();
     while chosen.len() < count {
         // The servers that would be chosen regardless of zones set the size limit.
@@ -224,7 +248,7 @@ pub(crate) fn spread_over_zones<'b, 'a>(
         let free = eligible
             .iter()
             .filter(|candidate| !contains(&chosen, candidate));
-        let small = free.take_while(|candidate| size(candidate) <= largest);
+        let small = free.filter(|candidate| size(candidate) <= largest);
 
         // An unused zone cannot be beaten, so the search stops at the first one.
         let next = small

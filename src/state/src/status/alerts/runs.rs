@@ -286,6 +286,10 @@ fn blockers(run: &Run) -> Vec<Alert> {
         } else {
             "the run continues once this clears".into()
         };
+        let next = match &reason.hint {
+            Some(remedy) => hint!("{}; {}", remedy, next),
+            None => next,
+        };
         let hint = hint!(
             "{}; {} cancels it",
             next,

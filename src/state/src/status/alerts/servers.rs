@@ -43,7 +43,7 @@ fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: impl Into<Hint>)
 }
 
 /// Reports the first of these that applies: expired maintenance, a pending cleanup, an unhealthy
-/// condition, a fault that is being repaired, and hardware that differs from the inventory.
+/// condition, a fault that a run hides, and hardware that differs from the inventory.
 fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
     // A quarantine has an alert of its own.
     if row.state == ServerState::Disabled || row.condition == ServerCondition::Quarantined {
@@ -67,7 +67,8 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
         return Some(alert(row, kind, reason, &hint).with_health(Health::Unavailable));
     }
 
-    if row.health >= Health::Degraded {
+    // The alert of a waiting run says what it waits for.
+    if row.health >= Health::Degraded && row.condition != ServerCondition::Waiting {
         let message = describe_failure(row, now);
         let hint =
             heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row, now));
@@ -75,7 +76,7 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
         return Some(alert.with_health(row.health).since(row.since));
     }
 
-    if let Some(alert) = under_repair(snapshot, row, now) {
+    if let Some(alert) = hidden_fault(snapshot, row, now) {
         return Some(alert);
     }
 
@@ -84,29 +85,46 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
     Some(alert(row, AlertKind::HardwareMismatch, &message, hint))
 }
 
-/// Reports the fault that a running repair has not fixed yet. The server's condition shows the run
-/// instead, but the alert must not resolve before the node works.
-fn under_repair(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
-    let run = snapshot.runs.get(&row.active_run()?)?;
-    if !matches!(run.plan().request, Request::Repair(_)) {
+/// Reports a fault from before the run that is changing the server. The server's condition shows that
+/// run instead, but the alert must not resolve before the node works.
+fn hidden_fault(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
+    if row.health != Health::Changing && row.condition != ServerCondition::Waiting {
         return None;
     }
 
-    let pool = snapshot.fleet.pool_of(&row.name)?;
+    let name = &row.name;
+    let pool = snapshot.fleet.pool_of(name)?;
     let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
-    let fault = health.node_fault(&row.name)?;
+    let fault = health.node_fault(name)?;
 
-    // A fault that began later is an effect of the repair's own restarts.
-    if fault.since? > run.record.accepted || !fault.is_persistent(now) {
+    let runs = snapshot.runs.values();
+    let mut recent = runs.filter(|run| downtime::is_recent(run, now));
+    let run = recent.rfind(|run| run.steps_on(name).next().is_some())?;
+
+    // A fault that began later is an effect of the run's own restarts.
+    if !downtime::predates(&fault, run) || !fault.is_persistent(now) {
         return None;
     }
+
+    // These runs replace the node, or the state in which it had the fault.
+    let policy = &run.plan().policy;
+    let is_repair = matches!(run.plan().request, Request::Repair(_));
+    let is_moving = policy.joining.contains(name) || policy.leaving.contains(name);
+    if (is_moving && !is_repair) || downtime::is_incomplete(snapshot, pool) {
+        return None;
+    }
+
+    let hint = if !is_repair {
+        fault.hint()
+    } else if run.is_open() {
+        let show = shell!("pooldeck run show {}", run.id());
+        format!("run {} is repairing it; see {show}", run.id()).into()
+    } else {
+        // A repair ends with a test of the node, which is newer than the other observations.
+        return None;
+    };
 
     let message = format!("{} (pool {})", fault.cause, pool.name);
-    let hint = format!(
-        "run {} is repairing it; see {}",
-        run.id(),
-        shell!("pooldeck run show {}", run.id())
-    );
     let alert = alert(row, AlertKind::Fault(fault.kind), &message, hint);
     let health = ServerCondition::Fault(fault.kind).health();
     Some(alert.with_health(health).since(fault.since))
