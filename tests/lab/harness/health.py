@@ -2,11 +2,35 @@
 
 import re
 import shlex
+import threading
 import time
+from contextlib import contextmanager
 
 from .lab import IMAGES, Scenario, eventually
 
 REPORT_SECONDS, CAUSE_SECONDS = 60, 120
+
+
+@contextmanager
+def raised_alerts(lab):
+    """Yields the set of the alert IDs seen so far. It samples every five seconds, and once more at the end."""
+    seen, done = set(), threading.Event()
+
+    def sample():
+        seen.update(it["id"] for it in lab.json("alert", "list", code=None).get("alerts", []))
+
+    def keep_sampling():
+        while not done.wait(5):
+            sample()
+
+    thread = threading.Thread(target=keep_sampling)
+    thread.start()
+    try:
+        yield seen
+    finally:
+        done.set()
+        thread.join()
+    sample()
 
 
 class HealthScenario(Scenario):
