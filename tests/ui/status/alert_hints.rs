@@ -49,7 +49,7 @@ fn maintained(it: &mut Snapshot, until: i64) {
 }
 
 /// Each expected alert ID, with the fault that causes it.
-const FAULTS: [(&str, Fault); 26] = [
+const FAULTS: [(&str, Fault); 25] = [
     ("lab/object-limit", |it| {
         it.observed.pools.get_mut("lab").unwrap().omissions = vec![Omission {
             origin: Origin::Namespace("shop".to_owned()),

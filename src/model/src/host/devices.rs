@@ -22,6 +22,7 @@ pub const MIN_MEMORY_PERCENT: u64 = 94;
 /// The hardware that the probe reports besides [`Capacity`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties")]
 pub struct Devices {
     pub cpu_model: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
