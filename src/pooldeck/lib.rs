@@ -26,8 +26,12 @@
 //! |---|---|---|
 //! | [`pooldeck_model`] | `src/model` | Servers, pools, observations, the inventory and errors |
 //! | [`pooldeck_planner`] | `src/planner` | Turning a request into a plan, without I/O |
-//! | [`pooldeck_state`] | `src/state` | The store, runs, derived status and command admission |
+//! | [`pooldeck_state`] | `src/state` | The store, and the state machine of a run |
+//! | [`pooldeck_status`] | `src/status` | Health, alerts and the other figures that the front ends show |
+//! | [`pooldeck_commands`] | `src/commands` | The command registry, authorization and admission |
+//! | `pooldeck_cluster` | `src/cluster` | The drain, the gates and the other steps on the Kubernetes API |
 //! | [`pooldeck_external`] | `src/external` | SSH, Kubernetes, BMCs, Proxmox and backup storage |
+//! | [`pooldeck_recovery`] | `src/recovery` | State backups, and the rebuild of a lost store |
 //! | [`pooldeck_client`] | `src/client` | Previewing, submitting and following a change |
 //! | [`pooldeck_captain`] | `src/captain` | The daemon: observers, the run engine and automation |
 //! | [`pooldeck_sim`] | `src/sim` | Simulated servers and clusters for the demo and tests |
@@ -56,12 +60,12 @@
 //!
 //! Over HTTP, `POST /v1/plans` and `POST /v1/plans/{plan}/apply` replace steps 1 to 4.
 //!
-//! [command registry]: pooldeck_state::commands::registry()
+//! [command registry]: pooldeck_commands::registry()
 //! [`Snapshot`]: pooldeck_state::store::snapshot::Snapshot
 //! [`Request`]: pooldeck_planner::ops::Request
 //! [`Plan`]: pooldeck_planner::ops::Plan
 //! [`CommandKind::Confirm`]: pooldeck_state::store::command::CommandKind::Confirm
-//! [`admit`]: pooldeck_state::commands::admit()
+//! [`admit`]: pooldeck_commands::admit()
 //! [`Run`]: pooldeck_state::run::Run
 
 pub mod api;

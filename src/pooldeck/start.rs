@@ -15,11 +15,7 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_captain::{
-    CaptainOptions, ExitReason, InventoryProvider, PollIntervals,
-    services::{
-        logs::SshLogReader,
-        recovery::{RecoveryKey, collect},
-    },
+    CaptainOptions, ExitReason, InventoryProvider, PollIntervals, services::logs::SshLogReader,
 };
 use pooldeck_client::declarative::PoolFile;
 use pooldeck_external::{
@@ -27,16 +23,15 @@ use pooldeck_external::{
     ssh::openssh::{OpenSsh, SshOptions},
 };
 use pooldeck_model::{Diagnostic, ErrorKind, auth::token::TokenRole, shell};
+use pooldeck_recovery::{RecoveryKey, collect};
 use pooldeck_sim::demo::{self, DemoOptions};
-use pooldeck_state::{
-    status::time_zone,
-    store::{
-        RECOVERY_KEY_FILE, Store,
-        actor::actor,
-        location::{DefaultLocations, StoreLocation},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    RECOVERY_KEY_FILE, Store,
+    actor::actor,
+    location::{DefaultLocations, StoreLocation},
+    snapshot::Snapshot,
 };
+use pooldeck_status::time_zone;
 use pooldeck_tui::wall::{
     self,
     feed::FeedMessage,

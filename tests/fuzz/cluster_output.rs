@@ -1,11 +1,11 @@
 //! Fuzzes the parsers for cluster output: API lists, quantities and certificates.
 
-use pooldeck_captain::services::recovery::{ClusterDescription, HostHistory};
 use pooldeck_external::k8s::snapshot;
 use pooldeck_model::{
     cluster::cluster_health::{Certificate, PressureKind},
     units::quantity::parse_milli,
 };
+use pooldeck_recovery::{ClusterDescription, HostHistory};
 
 use super::{now, text};
 

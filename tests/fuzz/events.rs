@@ -9,7 +9,6 @@ use std::{
 use pooldeck_model::{BootId, FleetId};
 use pooldeck_state::{
     run::{Event, Run, estimate::StepTimings},
-    status::FleetStatus,
     store::{
         Commit, Store, StoreError,
         host::{BootTime, Clock},
@@ -17,6 +16,7 @@ use pooldeck_state::{
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::FleetStatus;
 
 use super::{now, text};
 

@@ -7,9 +7,9 @@ use pooldeck_model::{Epoch, RunId, ServerStatus, script::script_output};
 use pooldeck_planner::plan::Action;
 use pooldeck_state::{
     run::{Event, EventKind, StepResult},
-    status::FleetStatus,
     store::record::{cache_key, key},
 };
+use pooldeck_status::FleetStatus;
 
 use super::{load_store, now, text};
 

@@ -43,16 +43,16 @@ use pooldeck_planner::{
 use pooldeck_sim::{Clock, Simulator, fleet, populate::populate};
 use pooldeck_state::{
     run::{Outcome, Run},
-    status::FleetStatus,
     store::{
-        Commit, Store,
-        command::{self, CommandKind, CommandResult},
+        Commit, Store, command,
+        command::{CommandKind, CommandResult},
         memory::MemoryStore,
         record::key,
         snapshot::Snapshot,
         sqlite::SqliteStore,
     },
 };
+use pooldeck_status::FleetStatus;
 use secrecy::SecretString;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::tz::TimeZone;
 use pooldeck::cli::Cli;
-use pooldeck_state::commands::{self, Intent, Spec, State, Values, registry};
+use pooldeck_commands::{Intent, Spec, State, Values, registry};
 
 use crate::tui::{driver::Driver, fixture};
 
@@ -47,7 +47,7 @@ fn ids(spec: &Spec) -> BTreeSet<String> {
 fn cli_has_only_registered_and_exempt_commands() {
     let (mut registered, mut others) = (0, BTreeSet::new());
     for (path, command) in leaves(&Cli::command(), "") {
-        let Some(spec) = commands::find(&path) else {
+        let Some(spec) = pooldeck_commands::find(&path) else {
             others.insert(path);
             continue;
         };
@@ -147,7 +147,7 @@ fn window_without_a_zone_is_stored_and_previewed_with_the_callers() {
         ("pool set", "web --window"),
     ] {
         let preview = |window: &str, zone: &TimeZone| {
-            let spec = commands::find(path).unwrap();
+            let spec = pooldeck_commands::find(path).unwrap();
             let words: Vec<_> = arguments
                 .split(' ')
                 .chain([window])
@@ -165,7 +165,7 @@ fn window_without_a_zone_is_stored_and_previewed_with_the_callers() {
                 panic!("{path} starts a run");
             };
             Some(
-                commands::preview(snapshot, &kind, now)
+                pooldeck_commands::preview(snapshot, &kind, now)
                     .unwrap()
                     .details
                     .concat(),
@@ -223,7 +223,10 @@ fn invalid_values_name_their_field_and_are_not_quoted() {
         let values: Values = pairs
             .map(|(id, it)| (id.to_owned(), vec![it.to_owned()]))
             .collect();
-        let invalid = commands::find(path).unwrap().parse(&values).unwrap_err();
+        let invalid = pooldeck_commands::find(path)
+            .unwrap()
+            .parse(&values)
+            .unwrap_err();
         let text = invalid.error.to_string();
         assert!(text.contains(message) && !text.contains("canary"), "{text}");
         assert_eq!(invalid.id.as_deref(), field, "{text}");

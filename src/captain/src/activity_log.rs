@@ -14,7 +14,6 @@ use pooldeck_model::{
 use pooldeck_planner::plan::Step;
 use pooldeck_state::{
     run::{Event, EventKind, Run},
-    status::{events, shown_errors::ShownErrors},
     store::{
         Commit, Revision,
         audit::{AUDIT_PREFIX, AuditEntry},
@@ -24,6 +23,7 @@ use pooldeck_state::{
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::{events, shown_errors::ShownErrors};
 use tracing::{Level, Span, debug, error_span, info, warn};
 
 pub fn run_span(run: &Run) -> Span {

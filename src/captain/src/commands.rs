@@ -14,6 +14,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
+use pooldeck_commands::{Work, permit};
 use pooldeck_external::{
     backup::storage::{self, Storage},
     ssh::Transport,
@@ -32,7 +33,6 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Plan;
 use pooldeck_state::{
-    commands::{Work, permit},
     rules::hold::JobKind,
     run::{AnswerRequest, Reply, Run},
     store::{

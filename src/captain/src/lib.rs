@@ -29,7 +29,7 @@
 //! | `runs` | Executing steps, and reacting to outside changes during a run |
 //! | `reconcilers` | Automatic actions, cleanups, scheduled backups, BMCs and VMs |
 //! | `housekeeping` | Exporting, backing up and pruning the store's records |
-//! | [`services`] | Decisions of auto-heal and autoscale, notifications, the timeline, logs and recovery |
+//! | [`services`] | Decisions of auto-heal and autoscale, notifications, the timeline and logs |
 //!
 //! `services` imports nothing from the rest of this crate, and the CLI uses parts of it too.
 //!

@@ -14,6 +14,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use pooldeck_commands::{Work, admit, admit_next};
 use pooldeck_model::{
     Actor, Capacity, Diagnostic, Epoch, MachineId, Maintenance, Note, PendingCleanup, Pool,
     PoolName, RunId, Script, Server, ServerName,
@@ -29,14 +30,11 @@ use pooldeck_planner::{
     steps::NodeEffect,
 };
 use pooldeck_state::{
-    commands::{Work, admit, admit_next},
     rules::hold::{Conditions, JobKind},
     run::{
         Departure, Event, EventKind, Outcome, Reply, Run, RunRecord,
         StepState::{Undone, Verified},
     },
-    status::PoolResources,
-    status::downtime,
     store::{
         Commit, Store, StoreError,
         audit::AuditEntry,
@@ -47,6 +45,7 @@ use pooldeck_state::{
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::{PoolResources, downtime};
 
 use crate::{
     activity_log,

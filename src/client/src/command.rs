@@ -9,13 +9,13 @@ use pooldeck_planner::{
     plan::{PlanContext, Site},
 };
 use pooldeck_state::{
-    commands,
     rules::hold::{Conditions, Hold, JobKind},
     store::{
         Store, StoreError,
         command::{Command, CommandKind, CommandResult, Sent, StaleFacts, Submission},
         heartbeat::CaptainStatus,
-        snapshot::{self, Snapshot},
+        snapshot,
+        snapshot::Snapshot,
     },
 };
 
@@ -96,7 +96,7 @@ pub fn plan(
     }
 }
 
-/// Sends a command without waiting; see [`commands::execute`]. A remote captain replaces `by` with
+/// Sends a command without waiting; see [`pooldeck_commands::execute`]. A remote captain replaces `by` with
 /// the token's name and `at` with its own time.
 pub fn send(
     store: &dyn Store,
@@ -111,7 +111,7 @@ pub fn send(
 
     match store.remote() {
         Some(remote) => remote.send(&submission),
-        None => commands::execute(store, &Command::new(by.clone(), at, submission)),
+        None => pooldeck_commands::execute(store, &Command::new(by.clone(), at, submission)),
     }
 }
 

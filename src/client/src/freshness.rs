@@ -8,13 +8,11 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Pool, ServerName, ServerStatus, health::PoolHealth};
 use pooldeck_planner::plan::format::list;
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{
-        Store, StoreError,
-        snapshot::{Snapshot, SnapshotReader},
-    },
+use pooldeck_state::store::{
+    Store, StoreError,
+    snapshot::{Snapshot, SnapshotReader},
 };
+use pooldeck_status::FleetStatus;
 
 use crate::{OpenStore, POLL_INTERVAL};
 

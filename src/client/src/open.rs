@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use pooldeck_model::auth::token::Token;
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{
-        Store, StoreError,
-        location::{DefaultLocations, StoreLocation},
-        record::key,
-        snapshot::{Snapshot, SnapshotReader},
-    },
+use pooldeck_state::store::{
+    Store, StoreError,
+    location::{DefaultLocations, StoreLocation},
+    record::key,
+    snapshot::{Snapshot, SnapshotReader},
 };
+use pooldeck_status::FleetStatus;
 
 use crate::{ApiClient, remote_store::RemoteStore};
 

@@ -4,10 +4,8 @@ use std::ops::Range;
 
 use jiff::Timestamp;
 use pooldeck_model::{Pool, cluster::pool_usage::Grouping};
-use pooldeck_state::{
-    status::usage_totals::UsageTotals,
-    store::{Store, StoreError, pool_usage},
-};
+use pooldeck_state::store::{Store, StoreError, pool_usage};
+use pooldeck_status::usage_totals::UsageTotals;
 
 /// Sums the usage of `pools` during `time`, which must end by `now`.
 pub fn usage_totals<'a>(

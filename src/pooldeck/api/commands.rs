@@ -3,11 +3,9 @@
 use std::borrow::Cow;
 
 use jiff::{Timestamp, tz::TimeZone};
+use pooldeck_commands::{FieldKind, Intent, Preview, Spec, State, Values, registry};
 use pooldeck_model::{Diagnostic, auth::token::TokenRole};
-use pooldeck_state::{
-    commands::{self, FieldKind, Intent, Preview, Spec, State, Values, registry},
-    store::command::CommandResult,
-};
+use pooldeck_state::store::command::CommandResult;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -175,8 +173,8 @@ pub fn execute(call: &Call, body: CommandRequest) -> ApiResult<CommandJson> {
     };
     call.authorize().command(&kind)?;
 
-    let preview =
-        commands::preview(call.snapshot(), &kind, Timestamp::now()).map_err(ApiError::refused)?;
+    let preview = pooldeck_commands::preview(call.snapshot(), &kind, Timestamp::now())
+        .map_err(ApiError::refused)?;
     let mut response = CommandJson {
         confirm: preview.required_name().map(|(name, _)| name.to_owned()),
         preview,

@@ -14,9 +14,9 @@ use jiff::Timestamp;
 use pooldeck_model::RunId;
 use pooldeck_state::{
     run::{Event, EventKind, Run},
-    status::events::{describe, state},
     store::Revision,
 };
+use pooldeck_status::events::{describe, state};
 use schemars::JsonSchema;
 use serde::Serialize;
 

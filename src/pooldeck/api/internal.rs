@@ -7,13 +7,10 @@ use axum::http::StatusCode;
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_planner::ops::{Plan, Request};
-use pooldeck_state::{
-    commands,
-    store::{
-        command::{Command, CommandKind, PlanConfirmation, Submission},
-        record::cache_key,
-        replica::{Digests, Update},
-    },
+use pooldeck_state::store::{
+    command::{Command, CommandKind, PlanConfirmation, Submission},
+    record::cache_key,
+    replica::{Digests, Update},
 };
 
 use super::{
@@ -80,13 +77,13 @@ fn confirm(call: &Call, body: PlanConfirmation) -> ApiResult<String> {
     execute(call, kind.typed(body.typed))
 }
 
-/// Authorizes a command and returns the result of [`commands::execute`].
+/// Authorizes a command and returns the result of [`pooldeck_commands::execute`].
 fn execute(call: &Call, submission: Submission) -> ApiResult<String> {
     let now = Timestamp::now();
     call.authorize().submission(&submission.kind, now)?;
 
     let command = Command::new(call.token.actor(), now, submission);
-    let sent = commands::execute(call.store(), &command)?;
+    let sent = pooldeck_commands::execute(call.store(), &command)?;
 
     // The client's next read must see its change. If this fails, so does that read.
     drop(call.service.views.current(call.store()));

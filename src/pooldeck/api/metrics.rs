@@ -3,12 +3,10 @@
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
 use jiff::Timestamp;
+use pooldeck_commands::Visibility;
 use pooldeck_model::{BackupStatus, Diagnostic, ErrorKind, auth::token::Token, usage::Ratio};
-use pooldeck_state::{
-    commands::Visibility,
-    status::{
-        Health, PoolRow, PoolState, ResourceTotals, Total, certificate_expiries, events::state,
-    },
+use pooldeck_status::{
+    Health, PoolRow, PoolState, ResourceTotals, Total, certificate_expiries, events::state,
 };
 use prometheus_client::{
     encoding::text,

@@ -10,14 +10,12 @@ use std::{
 };
 
 use jiff::Timestamp;
+use pooldeck_commands::{Intent, Names, reserved_fields};
 use pooldeck_model::{Diagnostic, ErrorKind, Note, name::TokenName};
 use pooldeck_planner::ops::{Plan, Request};
-use pooldeck_state::{
-    commands::{Intent, Names, reserved_fields},
-    store::{
-        command::{CommandKind, CommandResult, PlanConfirmation, StaleFacts},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    command::{CommandKind, CommandResult, PlanConfirmation, StaleFacts},
+    snapshot::Snapshot,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -10,12 +10,12 @@ use std::{
 use axum::http::{HeaderMap, StatusCode, header, request::Parts};
 use jiff::Timestamp;
 use pooldeck_client::LogReader;
+use pooldeck_commands::{Authorizer, Visibility};
 use pooldeck_model::{
     Diagnostic, ErrorKind, Pool, PoolName, RunId, auth::token::Token, name::TokenName,
 };
 use pooldeck_planner::plan::Confirmation;
 use pooldeck_state::{
-    commands::{self, Authorizer, Visibility},
     run::Run,
     store::{
         Store,
@@ -262,7 +262,7 @@ impl Call {
         let required = match &submission.kind {
             CommandKind::Confirm(plan) => Some(plan.summary.confirm.clone()),
             // If the preview fails, admission decides whether to reject the command.
-            kind => commands::preview(self.snapshot(), kind, now)
+            kind => pooldeck_commands::preview(self.snapshot(), kind, now)
                 .ok()
                 .and_then(|preview| preview.confirm),
         };

@@ -13,14 +13,12 @@ use pooldeck_model::{
     auth::access::{AccessRequest, AccessRole, parse_subject},
     cluster::logs::{LogQuery, LogTail},
 };
-use pooldeck_state::{
-    status::{
-        capacity::CapacityWeek,
-        deadlines, time_zone,
-        timeline::TimelineFilter,
-        what_if::{Failure, WhatIf, ZoneCapacity},
-    },
-    store::{audit::AuditEntry, record::key},
+use pooldeck_state::store::{audit::AuditEntry, record::key};
+use pooldeck_status::{
+    capacity::CapacityWeek,
+    deadlines, time_zone,
+    timeline::TimelineFilter,
+    what_if::{Failure, WhatIf, ZoneCapacity},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -12,15 +12,13 @@ use std::{
 
 use axum::body::Bytes;
 use jiff::Timestamp;
-use pooldeck_state::{
-    commands::Visibility,
-    status::FleetStatus,
-    store::{
-        LEASE_TTL, Revision, Store, StoreError,
-        replica::{Bucket, Digests, Entry, Update},
-        snapshot::{Snapshot, status_entries},
-    },
+use pooldeck_commands::Visibility;
+use pooldeck_state::store::{
+    LEASE_TTL, Revision, Store, StoreError,
+    replica::{Bucket, Digests, Entry, Update},
+    snapshot::{Snapshot, status_entries},
 };
+use pooldeck_status::FleetStatus;
 
 use super::error::ApiResult;
 

@@ -13,7 +13,8 @@ use pooldeck_model::{
     pool::release::DEFAULT_VERSION,
 };
 use pooldeck_planner::plan::addons::sources;
-use pooldeck_state::{status::addons, store::command::CommandKind};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::addons;
 
 use super::{
     CliContext, CliError, CliResult,

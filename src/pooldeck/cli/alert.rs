@@ -5,12 +5,10 @@
 use clap::Args;
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, PoolName};
-use pooldeck_state::{
-    status::{
-        Alert, AlertKind, AlertTarget, FleetStatus,
-        format::{exact_age, first_line, local_time},
-    },
-    store::metadata::Severity,
+use pooldeck_state::store::metadata::Severity;
+use pooldeck_status::{
+    Alert, AlertKind, AlertTarget, FleetStatus,
+    format::{exact_age, first_line, local_time},
 };
 
 use super::{

@@ -21,21 +21,21 @@ use pooldeck_client::{
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     stale_for_preview,
 };
+use pooldeck_commands::Authorizer;
 use pooldeck_model::{Diagnostic, ErrorKind, PoolName, RunId, shell, text::plural::count};
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, compare},
 };
 use pooldeck_state::{
-    commands::Authorizer,
     run::{Run, StepTimings},
-    status::review::PlanReview,
     store::{
         command::{CommandKind, StaleFacts, Submission},
         heartbeat::CaptainStatus,
         snapshot::{Snapshot, SnapshotReader},
     },
 };
+use pooldeck_status::review::PlanReview;
 
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm,

@@ -6,10 +6,10 @@ use clap::{
     ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
     parser::ValueSource, value_parser,
 };
+use pooldeck_commands::{Arguments, Spec, registry};
 use pooldeck_model::{
     BackupLocation, PoolName, RunId, ServerName, auth::access::parse_subject, usage::HistoryRange,
 };
-use pooldeck_state::commands::{self, Arguments, Spec, registry};
 
 use super::{
     filter::{ServerFilter, StateFilter},
@@ -151,8 +151,11 @@ fn conflict(message: &str) -> clap::Error {
 fn find_change(root: &ArgMatches) -> Option<(&'static Spec, &ArgMatches)> {
     let (first, matches) = root.subcommand()?;
     match matches.subcommand() {
-        Some((second, matches)) => Some((commands::find(&format!("{first} {second}"))?, matches)),
-        None => Some((commands::find(first)?, matches)),
+        Some((second, matches)) => Some((
+            pooldeck_commands::find(&format!("{first} {second}"))?,
+            matches,
+        )),
+        None => Some((pooldeck_commands::find(first)?, matches)),
     }
 }
 

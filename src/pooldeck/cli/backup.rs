@@ -1,10 +1,8 @@
 //! `pooldeck pool create-backup-key` and `list-backups`.
 
 use pooldeck_model::{BackupLocation, PoolName};
-use pooldeck_state::{
-    status::format::exact_age,
-    store::command::{BackupQuery, CommandKind, CommandResult},
-};
+use pooldeck_state::store::command::{BackupQuery, CommandKind, CommandResult};
+use pooldeck_status::format::exact_age;
 
 use super::{
     CliContext, CliError, CliResult, session,

@@ -1,16 +1,16 @@
 //! Runs the commands of the registry: resolves the arguments, previews, confirms and submits.
 
 use pooldeck_client::OpenStore;
+use pooldeck_commands::{Arguments, Intent, Preview, Spec, State};
 use pooldeck_model::{Diagnostic, ErrorKind, shell};
 use pooldeck_state::{
-    commands::{self, Arguments, Intent, Preview, Spec, State},
     run::Run,
-    status::time_zone,
     store::{
         command::{CommandKind, CommandResult, Submission},
         snapshot::{Snapshot, SnapshotReader},
     },
 };
+use pooldeck_status::time_zone;
 
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm, fleet, operation, pool, power, run, server,
@@ -148,13 +148,13 @@ pub fn authorized_preview(
     let snapshot = opened.snapshot()?;
     if let Some(token) = opened.rights(&snapshot) {
         let snapshot = &snapshot;
-        commands::Authorizer { token, snapshot }.command(kind)?;
+        pooldeck_commands::Authorizer { token, snapshot }.command(kind)?;
     }
 
     if !kind.is_direct() {
         session::ensure_captain(ctx, opened)?;
     }
-    commands::preview(&snapshot, kind, ctx.now()).map_err(classify)
+    pooldeck_commands::preview(&snapshot, kind, ctx.now()).map_err(classify)
 }
 
 /// Previews the command, obtains its confirmation and submits it.

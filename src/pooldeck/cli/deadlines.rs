@@ -1,6 +1,6 @@
 //! `pooldeck deadlines`: lists everything that expires.
 
-use pooldeck_state::status::{Health, deadlines};
+use pooldeck_status::{Health, deadlines};
 
 use super::{
     CliContext, CliResult, session,

@@ -11,7 +11,7 @@ use pooldeck_client::{
     declarative::{self, Difference, PoolDiff, PoolFile},
 };
 use pooldeck_model::{Diagnostic, ErrorKind, PoolName, shell};
-use pooldeck_state::status::{FleetStatus, Health};
+use pooldeck_status::{FleetStatus, Health};
 
 use super::{
     CliContext, CliError, CliExit, CliResult, pool, session,

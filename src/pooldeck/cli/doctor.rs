@@ -3,15 +3,13 @@
 use jiff::Timestamp;
 use pooldeck_client::OpenStore;
 use pooldeck_model::{ServerName, ServerState, text::plural::count};
-use pooldeck_state::{
-    status::{
-        Alert, AlertKind, AlertTarget, FleetStatus,
-        doctor::{self, LocalChecks},
-        format::{amount, exact_age},
-    },
-    store::{
-        StoreError, actor::actor, command::CommandKind, heartbeat::StateBackupStatus, migrate,
-    },
+use pooldeck_state::store::{
+    StoreError, actor::actor, command::CommandKind, heartbeat::StateBackupStatus, migrate,
+};
+use pooldeck_status::{
+    Alert, AlertKind, AlertTarget, FleetStatus, doctor,
+    doctor::LocalChecks,
+    format::{amount, exact_age},
 };
 
 use super::{

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use pooldeck_model::{PoolName, inventory::nearest};
-use pooldeck_state::status::{
+use pooldeck_status::{
     FleetStatus, ServerCondition, ServerRow,
     server_query::{ServerSelector, ServerSort},
 };

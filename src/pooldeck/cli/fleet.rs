@@ -1,10 +1,8 @@
 //! `pooldeck fleet`: shows the fleet-wide settings and capacity, and shuts the fleet down or starts it.
 
 use pooldeck_client::OpenStore;
-use pooldeck_state::{
-    status::{ServerCondition, capacity::CapacityWeek, time_zone},
-    store::command::{CommandKind, CommandResult},
-};
+use pooldeck_state::store::command::{CommandKind, CommandResult};
+use pooldeck_status::{ServerCondition, capacity::CapacityWeek, time_zone};
 
 use super::{
     CliContext, CliExit, CliResult, command, follow, session,

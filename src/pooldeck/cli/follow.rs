@@ -13,14 +13,8 @@ use std::{
 use pooldeck_client::{OpenStore, POLL_INTERVAL, RunFollower, RunUpdate};
 use pooldeck_model::{RunId, shell};
 use pooldeck_planner::ops::Request;
-use pooldeck_state::{
-    run::{EventKind, Outcome, StepTimings},
-    status::{
-        Health,
-        events::{self, BriefLog},
-        shown_errors::ShownErrors,
-    },
-};
+use pooldeck_state::run::{EventKind, Outcome, StepTimings};
+use pooldeck_status::{Health, events, events::BriefLog, shown_errors::ShownErrors};
 
 use super::{
     CliContext, CliExit, CliResult, access,

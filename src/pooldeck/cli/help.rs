@@ -1,7 +1,7 @@
 //! Arranges `--help` by task, and gives flags the aliases that users know from other tools.
 
 use clap::{Arg, Command};
-use pooldeck_state::commands::{TaskGroup, command_groups, flag_groups};
+use pooldeck_commands::{TaskGroup, command_groups, flag_groups};
 
 /// The groups of the flags that many commands share. They follow a command's own flags.
 #[rustfmt::skip]

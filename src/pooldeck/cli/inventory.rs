@@ -8,7 +8,8 @@ use pooldeck_model::{
     server_state, shell,
     text::plural::count,
 };
-use pooldeck_state::{status::onboarding_rows, store::snapshot::Snapshot};
+use pooldeck_state::store::snapshot::Snapshot;
+use pooldeck_status::onboarding_rows;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,

@@ -1,7 +1,7 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 //!
 //! Commands come from two places. Most of those that change the fleet are defined in the registry
-//! of `pooldeck_state::commands`, and run through [`execute`]. The other commands on a fleet are
+//! of `pooldeck_commands`, and run through [`execute`]. The other commands on a fleet are
 //! the variants of [`FleetCommand`], and run through [`dispatch`].
 //!
 //! Every command prints through a [`CliContext`]. Its result goes to stdout. Progress, warnings,

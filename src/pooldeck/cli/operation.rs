@@ -7,12 +7,12 @@ use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_planner::ops::{Plan, Request};
 use pooldeck_state::{
     run::StepTimings,
-    status::review::PlanReview,
     store::{
         command::{CommandKind, StaleFacts},
         snapshot::SnapshotReader,
     },
 };
+use pooldeck_status::review::PlanReview;
 
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm,

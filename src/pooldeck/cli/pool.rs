@@ -7,14 +7,12 @@ use pooldeck_model::{
     name::natural_cmp, shell, text::plural::count, usage::Ratio,
 };
 use pooldeck_planner::ops::Request;
-use pooldeck_state::{
-    status::{
-        FleetStatus, PoolRow, PoolState, ResourceTotals, SpareTotals, Total, automation, details,
-        format::{amount, exact_age, sentence},
-        upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
-        what_if::worst_worker_failure,
-    },
-    store::{command::CommandKind, snapshot::Snapshot},
+use pooldeck_state::store::{command::CommandKind, snapshot::Snapshot};
+use pooldeck_status::{
+    FleetStatus, PoolRow, PoolState, ResourceTotals, SpareTotals, Total, automation, details,
+    format::{amount, exact_age, sentence},
+    upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
+    what_if::worst_worker_failure,
 };
 
 use super::{

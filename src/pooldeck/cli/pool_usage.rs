@@ -13,7 +13,7 @@ use pooldeck_model::{
     cluster::pool_usage::{Grouping, Metric, UsageSample},
     usage::HistoryRange,
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     pool_usage::{GroupRow, UsageReport, UsageSection, amount_text, bucket_label},
     time_zone,
     timeline::TimelineFilter,

@@ -5,11 +5,8 @@ use pooldeck_model::{
     ServerName,
     host::power::{BmcStatus, PowerAction},
 };
-use pooldeck_state::{
-    commands,
-    status::power::{PowerPreview, describe_bmc, describe_bmc_health},
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::power::{PowerPreview, describe_bmc, describe_bmc_health};
 
 use super::{CliContext, CliResult, command, session, table::field};
 use crate::json::PowerJson;
@@ -34,7 +31,7 @@ pub fn power(
     };
 
     // Reject an impossible action before waiting for the BMC.
-    commands::preview(&opened.snapshot()?, &command(action), ctx.now())?;
+    pooldeck_commands::preview(&opened.snapshot()?, &command(action), ctx.now())?;
 
     // Have the captain read the BMC, so that the checks and the preview use its current state.
     if !ctx.global.read_only {
@@ -62,7 +59,7 @@ pub fn power(
 
     if changes {
         ctx.note_all(&lines)?;
-        let mut confirmation = commands::preview(snapshot, &command(action), ctx.now())?;
+        let mut confirmation = pooldeck_commands::preview(snapshot, &command(action), ctx.now())?;
         // A typed name is the stronger confirmation, so it also counts as yes.
         if preview.risk.is_none() && ctx.flags.confirm.is_some() {
             confirmation.require_name(name, &preview.title);

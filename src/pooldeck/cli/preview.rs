@@ -5,7 +5,7 @@ use pooldeck_planner::{
     ops::{Plan, Request},
     plan::command::with_program,
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health,
     format::count,
     review::{Change, Finding, MemberGroup, PlanReview},

@@ -4,13 +4,11 @@ use std::{cmp::Reverse, io};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use pooldeck_planner::plan::Phase;
-use pooldeck_state::{
-    run::{Run, RunActivity, StepTimings},
-    status::{
-        events,
-        format::{count, elapsed},
-        progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
-    },
+use pooldeck_state::run::{Run, RunActivity, StepTimings};
+use pooldeck_status::{
+    events,
+    format::{count, elapsed},
+    progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
 };
 
 use super::{

@@ -5,13 +5,13 @@
 use std::{collections::BTreeMap, path::Path};
 
 use jiff::Timestamp;
-use pooldeck_captain::services::recovery::{
-    Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, RecoveryKey, SavedConfiguration,
-    rebuild, require_empty, write,
-};
 use pooldeck_model::{
     Diagnostic, ErrorKind, PoolName, Quarantine, Server, ServerName, host::vm::VmPhase,
     inventory::Inventory, text::plural::count,
+};
+use pooldeck_recovery::{
+    Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, RecoveryKey, SavedConfiguration,
+    rebuild, require_empty, write,
 };
 use pooldeck_state::store::{
     RECOVERY_KEY_FILE, Store, StoreError, actor::actor, kind::RecordKind, snapshot::Snapshot,

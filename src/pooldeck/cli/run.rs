@@ -4,17 +4,16 @@ use jiff::Timestamp;
 use pooldeck_client::OpenStore;
 use pooldeck_model::{Diagnostic, PoolName, RunId, shell};
 use pooldeck_state::{
-    commands,
     run::{Outcome, PRUNED, Run, StepState},
-    status::{
-        events,
-        format::{elapsed, exact_age},
-        progress::RunProgress,
-        run_state,
-        shown_errors::ShownErrors,
-        workloads::WorkloadTable,
-    },
     store::{command::CommandKind, snapshot::Snapshot},
+};
+use pooldeck_status::{
+    events,
+    format::{elapsed, exact_age},
+    progress::RunProgress,
+    run_state,
+    shown_errors::ShownErrors,
+    workloads::WorkloadTable,
 };
 
 use super::{
@@ -326,7 +325,7 @@ pub fn control(
 ) -> CliResult {
     if matches!(kind, CommandKind::Resume(_)) {
         // Fail before the wait if the run has ended.
-        commands::preview(&opened.snapshot()?, kind, ctx.now())?;
+        pooldeck_commands::preview(&opened.snapshot()?, kind, ctx.now())?;
         session::current_state(ctx, opened)?;
     }
 

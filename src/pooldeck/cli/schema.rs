@@ -2,7 +2,8 @@
 
 use pooldeck_client::access::{GrantListJson, KubeconfigJson};
 use pooldeck_model::FleetSettings;
-use pooldeck_state::{run::manual::ManualProcedure, status::upgrades::AvailableUpgrades};
+use pooldeck_state::run::manual::ManualProcedure;
+use pooldeck_status::upgrades::AvailableUpgrades;
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 
 use super::{

@@ -7,11 +7,9 @@ use pooldeck_model::{
     PreflightFinding, ServerName, ServerState, ServerStatus, SourceReport, shell,
 };
 use pooldeck_planner::plan::format;
-use pooldeck_state::{
-    status::{
-        FleetStatus, ServerRow, details, format::exact_age, runbook, server_query::ServerSort,
-    },
-    store::command::CommandKind,
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{
+    FleetStatus, ServerRow, details, format::exact_age, runbook, server_query::ServerSort,
 };
 
 use super::{

@@ -14,7 +14,8 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, ServerName,
     cluster::logs::{LogQuery, LogTail},
 };
-use pooldeck_state::{status::time_zone, store::snapshot::Snapshot};
+use pooldeck_state::store::snapshot::Snapshot;
+use pooldeck_status::time_zone;
 use tokio::runtime::Runtime;
 
 use super::{

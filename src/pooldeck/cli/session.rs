@@ -22,18 +22,16 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, Fleet, RunId, SshAccess, SudoPassword,
     inventory::{self, Environment, Inventory},
 };
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{
-        StoreError,
-        actor::actor,
-        command::{CommandKind, CommandResult, Submission},
-        etcd_url,
-        location::{DefaultLocations, OpenMode, StoreLocation},
-        snapshot::SnapshotReader,
-        upgrade::{FORMAT, Upgrade},
-    },
+use pooldeck_state::store::{
+    StoreError,
+    actor::actor,
+    command::{CommandKind, CommandResult, Submission},
+    etcd_url,
+    location::{DefaultLocations, OpenMode, StoreLocation},
+    snapshot::SnapshotReader,
+    upgrade::{FORMAT, Upgrade},
 };
+use pooldeck_status::FleetStatus;
 
 use super::{CliContext, CliError, CliResult, wrong_fleet};
 

@@ -1,7 +1,7 @@
 //! `pooldeck status`: the captain, pools, spares, open runs and alerts on one screen.
 
 use pooldeck_model::{hint::Words, shell, text::plural::count};
-use pooldeck_state::status::{
+use pooldeck_status::{
     FleetStatus,
     format::{exact_age, local_time},
 };

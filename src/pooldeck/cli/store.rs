@@ -6,22 +6,20 @@ use clap::Subcommand;
 use jiff::Timestamp;
 use pooldeck_client::OpenStore;
 use pooldeck_model::{Diagnostic, ErrorKind, text::plural::count};
-use pooldeck_state::{
-    status::{
-        Alert,
-        failover::{self, CaptainRole, CaptainRow},
-        format::{amount, exact_age},
-    },
-    store::{
-        LEASE_TTL, NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, Store, StoreError,
-        actor::actor,
-        command::CommandKind,
-        failover::EndpointStatus,
-        location::{DefaultLocations, OpenMode, StoreLocation},
-        migrate,
-        snapshot::Snapshot,
-        upgrade::{FORMAT, Upgrade},
-    },
+use pooldeck_state::store::{
+    LEASE_TTL, NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, Store, StoreError,
+    actor::actor,
+    command::CommandKind,
+    failover::EndpointStatus,
+    location::{DefaultLocations, OpenMode, StoreLocation},
+    migrate,
+    snapshot::Snapshot,
+    upgrade::{FORMAT, Upgrade},
+};
+use pooldeck_status::{
+    Alert, failover,
+    failover::{CaptainRole, CaptainRow},
+    format::{amount, exact_age},
 };
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crossterm::style::Stylize;
-use pooldeck_state::status::Health;
+use pooldeck_status::Health;
 
 /// The columns and rows of a terminal that does not report its size.
 const DEFAULT_SIZE: (usize, usize) = (80, 24);

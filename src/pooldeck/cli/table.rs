@@ -84,7 +84,7 @@ pub fn percent(ratio: Option<Ratio>) -> String {
 
 /// Formats a size in GiB without the unit, for columns whose heading has it.
 pub fn gib(bytes: Bytes) -> String {
-    pooldeck_state::status::format::amount(bytes.0, BYTES_PER_GIB)
+    pooldeck_status::format::amount(bytes.0, BYTES_PER_GIB)
 }
 
 fn cell_text(cell: &str) -> &str {

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use pooldeck_model::{PoolName, ServerName};
-use pooldeck_state::status::{
-    format, time_zone,
-    timeline::{self, TimelineEntry, TimelineFilter},
+use pooldeck_status::{
+    format, time_zone, timeline,
+    timeline::{TimelineEntry, TimelineFilter},
 };
 
 use super::{

@@ -12,10 +12,8 @@ use pooldeck_model::{
     name::TokenName,
     pool::automation::parse_duration,
 };
-use pooldeck_state::{
-    status::format::local_time,
-    store::{command::CommandKind, host},
-};
+use pooldeck_state::store::{command::CommandKind, host};
+use pooldeck_status::format::local_time;
 
 use super::{
     CliContext, CliError, CliResult,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use pooldeck_model::usage::{Ratio, Resource, UsageScope, Utilization};
-use pooldeck_state::status::{FleetStatus, format::amount};
+use pooldeck_status::{FleetStatus, format::amount};
 
 use super::{
     CliContext, CliError, CliResult,

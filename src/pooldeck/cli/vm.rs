@@ -12,14 +12,8 @@ use pooldeck_model::{
     },
     suggest,
 };
-use pooldeck_state::{
-    commands,
-    status::{
-        FleetStatus,
-        vms::{self, VmPreview},
-    },
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{FleetStatus, vms, vms::VmPreview};
 
 use super::{
     CliContext, CliError, CliResult,
@@ -260,7 +254,7 @@ fn apply(
     progress: impl Fn(Option<&Vm>, &str) -> Progress,
 ) -> CliResult {
     let kind = CommandKind::Vm(command.clone());
-    let confirmation = commands::preview(&opened.snapshot()?, &kind, ctx.now())?;
+    let confirmation = pooldeck_commands::preview(&opened.snapshot()?, &kind, ctx.now())?;
 
     let mut lines = vec![preview.title.clone()];
     lines.extend(

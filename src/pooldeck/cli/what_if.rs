@@ -2,7 +2,7 @@
 
 use clap::{ArgGroup, Args};
 use pooldeck_client::{MAX_FACTS_AGE, stale_for_failure};
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health,
     format::count,
     what_if::{Failure, SCOPE_WARNING, WhatIf, ZoneCapacity},

@@ -12,7 +12,7 @@ use pooldeck_planner::plan::{
     format::list,
     pods::{DrainPurpose, NodePreview},
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     review::{Finding, node_risks},
     workloads::WorkloadTable,
 };

@@ -8,10 +8,8 @@ use pooldeck_model::{
     addon::{AddonCatalog, AddonDefinition, Capability, SettingSpec},
 };
 use pooldeck_planner::plan::addons::sources::Source;
-use pooldeck_state::{
-    status::addons::{self, AddonState},
-    store::snapshot::Snapshot,
-};
+use pooldeck_state::store::snapshot::Snapshot;
+use pooldeck_status::{addons, addons::AddonState};
 use schemars::JsonSchema;
 use serde::Serialize;
 

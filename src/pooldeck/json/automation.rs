@@ -6,13 +6,11 @@ use jiff::Timestamp;
 use pooldeck_model::{
     Automation, AutomationMode, Hint, Pool, SuggestedCommand, pool::schedule::ScheduleSpec,
 };
-use pooldeck_state::{
-    status::automation::{decisions, explain},
-    store::{
-        decision::{Decision, DecisionState},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    decision::{Decision, DecisionState},
+    snapshot::Snapshot,
 };
+use pooldeck_status::automation::{decisions, explain};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use pooldeck_model::cluster::pool_usage::Metric;
-use pooldeck_state::status::{
+use pooldeck_status::{
     capacity::{CapacityWeek, EntryKind, Period},
     usage_totals::{GroupTotal, UsageTotals},
 };

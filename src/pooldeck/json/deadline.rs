@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pooldeck_model::Hint;
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health,
     deadlines::{Deadline, DeadlineKind},
 };

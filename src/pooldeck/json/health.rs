@@ -2,10 +2,8 @@
 
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, Hint, Note};
-use pooldeck_state::{
-    status::{Alert, FleetStatus, doctor::LocalChecks},
-    store::{heartbeat::StateBackupStatus, metadata::Severity},
-};
+use pooldeck_state::store::{heartbeat::StateBackupStatus, metadata::Severity};
+use pooldeck_status::{Alert, FleetStatus, doctor::LocalChecks};
 use schemars::JsonSchema;
 use serde::Serialize;
 

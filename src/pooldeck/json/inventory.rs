@@ -10,7 +10,7 @@ use pooldeck_model::{
         export,
     },
 };
-use pooldeck_state::status::OnboardingRow;
+use pooldeck_status::OnboardingRow;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! The output of `what-if --remove` and `what-if --reboot`.
 
 use pooldeck_planner::plan::pods::{DrainPurpose, NodePreview};
-use pooldeck_state::status::{Health, review::Finding};
+use pooldeck_status::{Health, review::Finding};
 use schemars::JsonSchema;
 use serde::Serialize;
 

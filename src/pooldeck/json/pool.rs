@@ -9,16 +9,11 @@ use pooldeck_model::{
     usage::Ratio,
 };
 use pooldeck_planner::plan::pods::PendingCauses;
-use pooldeck_state::{
-    run::Outcome,
-    status::{
-        CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total,
-        backups::{self, RestoreTest},
-        certificate_expiries,
-        resilience::Resilience,
-        target::{self, SizeReason},
-        upgrades::AvailableUpgrades,
-    },
+use pooldeck_state::run::Outcome;
+use pooldeck_status::{
+    CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, backups, backups::RestoreTest,
+    certificate_expiries, resilience::Resilience, target, target::SizeReason,
+    upgrades::AvailableUpgrades,
 };
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -5,7 +5,7 @@ use pooldeck_model::{
     Diagnostic, PoolName,
     cluster::pool_usage::{Grouping, ImageUse, Metric, NodePods, StartupTimes, step},
 };
-use pooldeck_state::status::pool_usage::{GroupRow, UsageReport};
+use pooldeck_status::pool_usage::{GroupRow, UsageReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 

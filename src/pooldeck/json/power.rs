@@ -9,7 +9,8 @@ use pooldeck_model::{
         power::{BmcStatus, PowerAction, PowerState},
     },
 };
-use pooldeck_state::{status::power::PowerPreview, store::snapshot::Snapshot};
+use pooldeck_state::store::snapshot::Snapshot;
+use pooldeck_status::power::PowerPreview;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -10,9 +10,9 @@ use pooldeck_model::{
 use pooldeck_planner::plan::{IfBlocked, pods::ActualPods};
 use pooldeck_state::{
     run::{BlockCause, BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
-    status::{drill, events},
     store::{record::EmergencyStop, snapshot::Snapshot},
 };
+use pooldeck_status::{drill, events};
 use schemars::JsonSchema;
 use serde::Serialize;
 

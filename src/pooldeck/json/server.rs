@@ -15,7 +15,7 @@ use pooldeck_model::{
     },
     usage::Ratio,
 };
-use pooldeck_state::status::{FleetStatus, ServerRow, runbook};
+use pooldeck_status::{FleetStatus, ServerRow, runbook};
 use schemars::JsonSchema;
 use serde::Serialize;
 

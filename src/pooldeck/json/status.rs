@@ -2,7 +2,8 @@
 
 use jiff::Timestamp;
 use pooldeck_model::FleetLabel;
-use pooldeck_state::{status::FleetStatus, store::record::EmergencyStop};
+use pooldeck_state::store::record::EmergencyStop;
+use pooldeck_status::FleetStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 

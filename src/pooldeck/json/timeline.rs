@@ -1,10 +1,8 @@
 //! The output of `pooldeck timeline`.
 
 use jiff::Timestamp;
-use pooldeck_state::{
-    status::timeline::{EntryType, TimelineEntry},
-    store::metadata::Severity,
-};
+use pooldeck_state::store::metadata::Severity;
+use pooldeck_status::timeline::{EntryType, TimelineEntry};
 use schemars::JsonSchema;
 use serde::Serialize;
 

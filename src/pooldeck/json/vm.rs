@@ -8,7 +8,8 @@ use pooldeck_model::{
         vm::{Vm, VmPhase, VmSpec},
     },
 };
-use pooldeck_state::{status::vms::VmPreview, store::snapshot::Snapshot};
+use pooldeck_state::store::snapshot::Snapshot;
+use pooldeck_status::vms::VmPreview;
 use schemars::JsonSchema;
 use serde::Serialize;
 

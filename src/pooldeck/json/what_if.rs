@@ -1,7 +1,7 @@
 //! The output of `what-if`.
 
 use pooldeck_model::{PoolName, ServerName};
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health,
     what_if::{Healing, PoolOutcome, WhatIf, ZoneCapacity},
 };

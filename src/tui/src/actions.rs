@@ -12,14 +12,13 @@ use pooldeck_planner::ops::{
     Clean, Move, Prewarm, Return, ShutdownSpares, StartSpares, start::StartOptions,
 };
 use pooldeck_state::{
-    commands,
     run::{AnswerRequest, BlockedDrain, Reply, Run},
-    status::{Alert, AlertTarget, FleetStatus, ServerRow, onboarding::onboarding_row},
     store::{
         command::CommandKind,
         metadata::{AlertId, MetadataUpdate},
     },
 };
+use pooldeck_status::{Alert, AlertTarget, FleetStatus, ServerRow, onboarding::onboarding_row};
 
 use crate::{
     Effect, access, addons, automation,
@@ -70,7 +69,7 @@ impl Group {
     /// Returns the group under which `--help` lists the command at `path`.
     pub fn of_command(path: &str) -> Self {
         let (noun, verb) = path.split_once(' ').unwrap_or(("", path));
-        let heading = commands::heading_of(commands::command_groups(noun), verb);
+        let heading = pooldeck_commands::heading_of(pooldeck_commands::command_groups(noun), verb);
         heading
             .and_then(|heading| heading.parse().ok())
             .unwrap_or(Self::Commands)
@@ -175,7 +174,7 @@ impl Action {
 
     /// Like [`Self::command`], but returns `None` if the command would be rejected now.
     pub(crate) fn if_allowed(ctx: &Context, label: String, command: CommandKind) -> Option<Self> {
-        commands::preview(&ctx.status.snapshot, &command, ctx.now).ok()?;
+        pooldeck_commands::preview(&ctx.status.snapshot, &command, ctx.now).ok()?;
         Some(Self::command(ctx, label, "", command))
     }
 
@@ -859,7 +858,7 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
             actions.extend(for_blocked_drain(ctx, run, &drain));
         }
         if let Some(held) = run.held_step(server) {
-            let sentence = pooldeck_state::status::format::sentence(&held.describe_force());
+            let sentence = pooldeck_status::format::sentence(&held.describe_force());
             let label = sentence.trim_end_matches('.').to_owned();
             let force = answer(ctx, run, &held.step.target, label, held.force());
             actions.push(force.key(Command::Force));

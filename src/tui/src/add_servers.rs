@@ -5,7 +5,7 @@ use pooldeck_model::inventory::{
     add::{self, Addition, Method},
 };
 use pooldeck_planner::plan::format::list;
-use pooldeck_state::status::{Health, format};
+use pooldeck_status::{Health, format};
 
 use crate::{
     Effect,

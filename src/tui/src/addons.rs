@@ -159,7 +159,7 @@ pub fn setting_field(
     };
     let help = format!(
         "{}. {subnet}",
-        pooldeck_state::status::format::sentence(&spec.description)
+        pooldeck_status::format::sentence(&spec.description)
     );
 
     let spec = spec.clone();

@@ -13,10 +13,8 @@ use crossterm::event::{Event, KeyEvent};
 use jiff::Timestamp;
 use pooldeck_model::{Diagnostic, ErrorKind, SuggestedCommand, usage::HistoryRange};
 use pooldeck_planner::plan::format;
-use pooldeck_state::{
-    status::{FleetStatus, Health},
-    store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
-};
+use pooldeck_state::store::command::{COMMAND_RESULT_TIMEOUT, CommandResult};
+use pooldeck_status::{FleetStatus, Health};
 use ratatui::{
     Frame,
     layout::{Constraint, Layout},

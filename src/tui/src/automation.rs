@@ -5,10 +5,10 @@ use pooldeck_model::{
     health::{FaultKind, NodeRemedy},
 };
 use pooldeck_planner::ops::{Repair, Replace};
-use pooldeck_state::{
-    status::{ServerCondition, ServerRow, automation::decisions},
-    store::{command::CommandKind, decision::DecisionState, metadata::MetadataUpdate},
+use pooldeck_state::store::{
+    command::CommandKind, decision::DecisionState, metadata::MetadataUpdate,
 };
+use pooldeck_status::{ServerCondition, ServerRow, automation::decisions};
 
 use crate::{
     actions::{Action, Target},

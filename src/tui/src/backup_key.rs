@@ -1,7 +1,7 @@
 //! The dialog that creates a key for a pool's first backup schedule.
 
+use pooldeck_commands::Values;
 use pooldeck_model::Pool;
-use pooldeck_state::commands::Values;
 
 use crate::{
     Effect,

@@ -9,7 +9,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Capacity, PoolName, cluster::pool_usage::Metric};
 use pooldeck_planner::plan::sizing::forecast::WEEK;
-use pooldeck_state::status::{
+use pooldeck_status::{
     FleetStatus, Health,
     capacity::{CapacityWeek, Entry, EntryKind, Period, overlap},
     format,

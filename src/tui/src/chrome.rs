@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pooldeck_state::status::{CaptainLiveness, Health, format};
+use pooldeck_status::{CaptainLiveness, Health, format};
 use ratatui::{
     Frame,
     buffer::Buffer,

@@ -12,10 +12,8 @@ use pooldeck_planner::plan::{
     StepId,
     command::{PROGRAM, replace_program},
 };
-use pooldeck_state::{
-    status::{FleetStatus, Health, format, usage_totals::UsageTotals},
-    store::record::OutputLine,
-};
+use pooldeck_state::store::record::OutputLine;
+use pooldeck_status::{FleetStatus, Health, format, usage_totals::UsageTotals};
 
 use crate::{
     Appearance, Effect, Theme,

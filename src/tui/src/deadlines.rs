@@ -1,6 +1,6 @@
 //! The page that lists everything that expires.
 
-use pooldeck_state::status::{Health, deadlines};
+use pooldeck_status::{Health, deadlines};
 
 use crate::{actions::Action, screens::text_page::TextPage};
 

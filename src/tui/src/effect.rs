@@ -10,7 +10,8 @@ use pooldeck_model::{
     usage::{HistoryRange, UsageScope},
 };
 use pooldeck_planner::{ops::Request, plan::StepId};
-use pooldeck_state::{status::what_if::Failure, store::command::Submission};
+use pooldeck_state::store::command::Submission;
+use pooldeck_status::what_if::Failure;
 
 /// An I/O operation. A `u64` is a ticket that the resulting message repeats.
 #[derive(Debug, Clone, PartialEq)]

@@ -8,10 +8,8 @@ use pooldeck_model::{
     health::PoolHealth,
     pool::automation::parse_duration,
 };
-use pooldeck_state::{
-    status::{ServerRow, format},
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{ServerRow, format};
 
 use crate::{
     Effect,

@@ -11,10 +11,8 @@ use pooldeck_model::{
     usage::{UsageHistory, UsageScope},
 };
 use pooldeck_planner::{ops::Plan, plan::StepId};
-use pooldeck_state::{
-    status::{FleetStatus, usage_totals::UsageTotals, what_if::WhatIf},
-    store::record::OutputLine,
-};
+use pooldeck_state::store::record::OutputLine;
+use pooldeck_status::{FleetStatus, usage_totals::UsageTotals, what_if::WhatIf};
 
 /// User input, new data, or the result of an [`Effect`](crate::Effect).
 #[derive(Debug, Clone)]

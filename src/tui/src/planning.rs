@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pooldeck_model::Diagnostic;
 use pooldeck_planner::ops::{Plan, Request};
-use pooldeck_state::status::what_if::{Failure, WhatIf};
+use pooldeck_status::what_if::{Failure, WhatIf};
 
 use crate::{Effect, Msg, context::Context};
 

@@ -5,10 +5,8 @@ use pooldeck_model::{
     hint::{ShellArguments, Words},
     suggest,
 };
-use pooldeck_state::{
-    run::Outcome,
-    status::{Alert, AlertKind, AlertTarget, format, runbook},
-};
+use pooldeck_state::run::Outcome;
+use pooldeck_status::{Alert, AlertKind, AlertTarget, format, runbook};
 
 use crate::{
     actions::{Action, Target},

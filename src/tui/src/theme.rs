@@ -1,7 +1,7 @@
 //! Built-in themes and the choice of Unicode or ASCII symbols.
 
 use pooldeck_model::{Diagnostic, usage::Resource};
-use pooldeck_state::status::Health;
+use pooldeck_status::Health;
 use ratatui::{
     buffer::Buffer,
     style::{Color, Modifier, Style},

@@ -1,10 +1,8 @@
 //! The menu of versions that a pool can be upgraded to.
 
 use pooldeck_model::Pool;
-use pooldeck_state::{
-    status::{format::exact_age, upgrades::AvailableUpgrades},
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{format::exact_age, upgrades::AvailableUpgrades};
 
 use crate::{
     actions::Action,

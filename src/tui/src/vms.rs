@@ -1,7 +1,8 @@
 //! The menu actions that show, create and delete Proxmox VMs.
 
 use pooldeck_model::host::{proxmox::ProxmoxNode, vm::VmCommand};
-use pooldeck_state::{status::vms, store::command::CommandKind};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::vms;
 
 use crate::{
     actions::{Action, Group, Target},

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use pooldeck_commands::{Spec, registry};
 use pooldeck_model::{SuggestedCommand, inventory::nearest};
-use pooldeck_state::{
-    commands::{Spec, registry},
-    status::FleetStatus,
-};
+use pooldeck_status::FleetStatus;
 
 /// Words that users search for, and the parts of the labels of the actions that they mean.
 #[rustfmt::skip]

@@ -6,12 +6,10 @@ use pooldeck_model::{
     AutomationMode, Bytes, Capacity, Endpoint, ErrorKind, Pool, Role, auth::quota::Quota,
     cluster::control_plane::Inspection,
 };
-use pooldeck_state::{
-    status::{
-        AlertKind, FleetStatus, Health,
-        what_if::{Failure, PoolOutcome, WhatIf, worst_worker_failure},
-    },
-    store::{memory::MemoryStore, snapshot::Snapshot},
+use pooldeck_state::store::{memory::MemoryStore, snapshot::Snapshot};
+use pooldeck_status::{
+    AlertKind, FleetStatus, Health,
+    what_if::{Failure, PoolOutcome, WhatIf, worst_worker_failure},
 };
 use serde_json::{Value, json};
 

@@ -10,12 +10,10 @@ use pooldeck_model::{
     },
     usage::HistoryRange::{self, Day, Hour},
 };
-use pooldeck_state::{
-    status::{
-        pool_usage::{UsageReport, UsageSection, amount_text},
-        usage_csv,
-    },
-    store::{Store, memory::MemoryStore, pool_usage},
+use pooldeck_state::store::{Store, memory::MemoryStore, pool_usage};
+use pooldeck_status::{
+    pool_usage::{UsageReport, UsageSection, amount_text},
+    usage_csv,
 };
 
 /// A pod's `namespace/name`, and its requested and used millicores.

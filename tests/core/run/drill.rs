@@ -116,7 +116,7 @@ fn node_recovery_is_unknown_if_the_captain_changed_during_the_reboot() {
         let result = StepResult::parse(Action::MeasureDrill, &output).unwrap();
         push(&mut run, &EventKind::Reported(result), 15, epoch);
         assert_eq!(
-            pooldeck_state::status::drill::report(&run)
+            pooldeck_status::drill::report(&run)
                 .unwrap()
                 .node_recovery_seconds,
             expected

@@ -2,10 +2,8 @@
 
 use pooldeck_model::{Diagnostic, ErrorKind};
 use pooldeck_planner::plan::{Action, StepId};
-use pooldeck_state::{
-    run::{EventKind, StepState},
-    status::progress::{RunProgress, ServerProgress},
-};
+use pooldeck_state::run::{EventKind, StepState};
+use pooldeck_status::progress::{RunProgress, ServerProgress};
 
 use super::{Next, RunDriver, plans};
 

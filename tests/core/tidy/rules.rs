@@ -20,11 +20,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("src/state/src/run/", &[]),
     ("src/state/src/store/", &["run"]),
     ("src/state/src/rules/", &["run", "store"]),
-    ("src/state/src/status/", &["run", "store", "rules"]),
-    (
-        "src/state/src/commands/",
-        &["run", "store", "rules", "status"],
-    ),
     ("src/captain/src/services/", &[]),
     ("src/pooldeck/json/", &[]),
     ("src/pooldeck/api/", &["json"]),

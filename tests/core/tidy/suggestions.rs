@@ -1,8 +1,8 @@
 //! Every command that a hint, a message or a script suggests must exist, and quote its values.
 
 use pooldeck::cli::Cli;
+use pooldeck_commands::find;
 use pooldeck_model::SuggestedCommand;
-use pooldeck_state::commands::find;
 use regex::Regex;
 
 use super::rules::{Files, read};

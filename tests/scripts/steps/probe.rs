@@ -1,6 +1,6 @@
 //! `probe.sh`: the workloads, software and mounts that it finds. `hardware_probe` covers the devices.
 
-use pooldeck_state::status::details::server_facts;
+use pooldeck_status::details::server_facts;
 
 use crate::harness::{Host, Reply};
 

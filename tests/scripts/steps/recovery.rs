@@ -4,8 +4,8 @@ use std::fs::{self, File};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::SignedDuration;
-use pooldeck_captain::services::recovery::{ClusterDescription, HostHistory};
 use pooldeck_model::{FlannelRelease, RunId, ScriptVerb};
+use pooldeck_recovery::{ClusterDescription, HostHistory};
 use serde_json::json;
 
 use crate::{

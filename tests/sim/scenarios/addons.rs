@@ -2,7 +2,8 @@
 
 use pooldeck_model::{ErrorKind, ScriptVerb, addon::Capability};
 use pooldeck_sim::ScriptFault;
-use pooldeck_state::{run::Outcome, status::FleetStatus};
+use pooldeck_state::run::Outcome;
+use pooldeck_status::FleetStatus;
 
 use crate::{
     crash::scenario::build_site,

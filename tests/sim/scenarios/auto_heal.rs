@@ -18,16 +18,16 @@ use pooldeck_planner::{
 use pooldeck_sim::fault::{ApiFault, ScriptFault};
 use pooldeck_state::{
     run::Outcome,
-    status::{
-        FleetStatus,
-        what_if::{Failure, WhatIf},
-    },
     store::{
         command::CommandKind,
         decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
         metadata::MetadataUpdate,
         record::{EmergencyStop, key},
     },
+};
+use pooldeck_status::{
+    FleetStatus,
+    what_if::{Failure, WhatIf},
 };
 
 use crate::{

@@ -9,13 +9,11 @@ use pooldeck_model::{
     auth::token::{Token, TokenRole},
 };
 use pooldeck_sim::cluster::PodController;
-use pooldeck_state::{
-    status::{AlertKind, FleetStatus},
-    store::{
-        command::CommandKind,
-        decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
-    },
+use pooldeck_state::store::{
+    command::CommandKind,
+    decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
 };
+use pooldeck_status::{AlertKind, FleetStatus};
 
 use crate::support::{automation::sleep_minutes, site::TestSite};
 

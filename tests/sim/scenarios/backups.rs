@@ -12,12 +12,12 @@ use pooldeck_planner::ops::{Restore, Upgrade};
 use pooldeck_sim::{LinkFault, ScriptFault, prng::CANARY};
 use pooldeck_state::{
     run::Outcome,
-    status::{AlertKind, FleetStatus, details},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::{AlertKind, FleetStatus, details};
 
 use crate::{
     crash::scenario::Scenario,
@@ -399,7 +399,7 @@ async fn schedule_warns_unless_the_captain_is_permanent() {
     for is_temporary in [false, true] {
         let mut snapshot = site.snapshot();
         snapshot.captain.as_mut().unwrap().autostarted = is_temporary;
-        let preview = pooldeck_state::commands::preview(&snapshot, &update, site.sim.clock.now());
+        let preview = pooldeck_commands::preview(&snapshot, &update, site.sim.clock.now());
         let warnings = preview.unwrap().warnings.join("\n");
         assert_eq!(warnings.contains("no permanent captain"), is_temporary);
     }
@@ -505,8 +505,7 @@ async fn other_keys_and_a_shorter_retention_need_confirmation() {
             ..BackupUpdate::default()
         });
         let preview =
-            pooldeck_state::commands::preview(&site.snapshot(), &update, site.sim.clock.now())
-                .unwrap();
+            pooldeck_commands::preview(&site.snapshot(), &update, site.sim.clock.now()).unwrap();
         assert_eq!(preview.confirm.is_some(), warning.is_some());
         assert!(
             preview

@@ -18,16 +18,16 @@ use pooldeck_planner::plan::{Action, IfBlocked};
 use pooldeck_sim::{ScriptFault, host::SimDisk};
 use pooldeck_state::{
     run::{Outcome, StepState},
-    status::{
-        FleetStatus,
-        timeline::{EntryType, TimelineEntry},
-    },
     store::{
         Store,
         command::{CommandKind, CommandResult},
         record::key,
         snapshot::Snapshot,
     },
+};
+use pooldeck_status::{
+    FleetStatus,
+    timeline::{EntryType, TimelineEntry},
 };
 use tokio::time::{sleep, timeout};
 

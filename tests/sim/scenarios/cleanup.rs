@@ -10,7 +10,6 @@ use pooldeck_planner::{
 use pooldeck_sim::{ApiFault, ScriptFault, cluster::SimCni};
 use pooldeck_state::{
     run::{Outcome, Run},
-    status::FleetStatus,
     store::{
         Commit, Store,
         command::{CommandKind, CommandResult},
@@ -18,6 +17,7 @@ use pooldeck_state::{
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::FleetStatus;
 use tokio::task::JoinHandle;
 
 use super::interference::edit_inventory;

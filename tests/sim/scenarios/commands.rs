@@ -6,14 +6,12 @@ use jiff::SignedDuration;
 use pooldeck_model::{AutomationMode, PoolUpdate, Role, RunId};
 use pooldeck_planner::{ops::Request, plan::Confirmation};
 use pooldeck_sim::ApiFault;
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{
-        audit::AuditEntry,
-        command::{CommandKind, CommandResult},
-        metadata::{AlertId, MetadataUpdate, Severity},
-    },
+use pooldeck_state::store::{
+    audit::AuditEntry,
+    command::{CommandKind, CommandResult},
+    metadata::{AlertId, MetadataUpdate, Severity},
 };
+use pooldeck_status::FleetStatus;
 use tokio::time::sleep;
 
 use crate::{
@@ -293,7 +291,7 @@ async fn scoped_token_does_not_see_the_destination_of_a_move() {
         "expires": "2100-01-01T00:00:00Z", "sha256": "",
     }));
     let (token, snapshot) = (token.unwrap(), site.snapshot());
-    let visible = pooldeck_state::commands::Visibility::new(&token, &snapshot)
+    let visible = pooldeck_commands::Visibility::new(&token, &snapshot)
         .redact(&entry)
         .unwrap();
     let secret = to.pod_cidr.to_string();

@@ -13,9 +13,9 @@ use pooldeck_planner::{
 use pooldeck_sim::{Clock, ScriptFault, fleet, host::LoadBalancer};
 use pooldeck_state::{
     run::{Outcome, StepState},
-    status::FleetStatus,
     store::{command::CommandKind, decision::DecisionState},
 };
+use pooldeck_status::FleetStatus;
 
 use crate::support::{
     automation::sleep_minutes,

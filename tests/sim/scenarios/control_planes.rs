@@ -9,9 +9,9 @@ use pooldeck_planner::{
 use pooldeck_sim::{Clock, ScriptFault, fleet};
 use pooldeck_state::{
     run::{Outcome, StepState},
-    status::{AlertKind, FleetStatus},
     store::{StoreError, command::CommandKind},
 };
+use pooldeck_status::{AlertKind, FleetStatus};
 use tokio::task::JoinHandle;
 
 use crate::support::site::{TestSite, create, describe_run, destroy, joining_server, resize};

@@ -7,10 +7,6 @@ use pooldeck_external::ssh::UnitName;
 use pooldeck_model::{Claim, MachineId, NodeStatus, PendingCleanup, RunId, ServerName};
 use pooldeck_state::{
     run::Outcome,
-    status::{
-        Alert, AlertKind, FleetStatus,
-        doctor::{LocalChecks, findings},
-    },
     store::{
         Lease, Store,
         command::CommandResult,
@@ -20,6 +16,10 @@ use pooldeck_state::{
         record::EmergencyStop,
         snapshot::Snapshot,
     },
+};
+use pooldeck_status::{
+    Alert, AlertKind, FleetStatus,
+    doctor::{LocalChecks, findings},
 };
 
 use super::maintenance::{maintain, maintenance_request};

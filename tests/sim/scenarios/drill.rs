@@ -1,14 +1,14 @@
 //! Drills.
 
 use jiff::SignedDuration;
+use pooldeck_commands::Authorizer;
 use pooldeck_model::{
     AutomationMode, Bytes, Capacity, ErrorKind, PoolUpdate, RunId, ServerName,
     auth::token::{Token, TokenRole},
 };
 use pooldeck_planner::{ops::Drill, steps::NodeEffect};
-use pooldeck_state::{
-    commands::Authorizer, run::Outcome, status::drill::report, store::command::CommandKind,
-};
+use pooldeck_state::{run::Outcome, store::command::CommandKind};
+use pooldeck_status::drill::report;
 
 use crate::{
     crash::control_planes::Change,

@@ -18,12 +18,12 @@ use pooldeck_planner::{
 use pooldeck_sim::{Clock, ScriptFault, fleet};
 use pooldeck_state::{
     run::{Outcome, StepState, StepTimings},
-    status::{Alert, AlertKind, FleetStatus, PoolState, review::PlanReview},
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState,
     },
 };
+use pooldeck_status::{Alert, AlertKind, FleetStatus, PoolState, review::PlanReview};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{

@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
+use pooldeck_commands::Intent;
 use pooldeck_model::{BootId, RunId, ScriptVerb, ServerName};
 use pooldeck_planner::plan::Action;
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
-    commands::{self, Intent},
     run::{Outcome, StepState},
-    status::FleetStatus,
     store::command::CommandKind,
 };
+use pooldeck_status::FleetStatus;
 use tokio::sync::watch;
 
 use super::{
@@ -208,7 +208,7 @@ async fn shutdown_and_start_use_the_last_valid_inventory() {
     let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[]) else {
         panic!("not a command")
     };
-    let preview = commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
+    let preview = pooldeck_commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
     assert!(preview.warnings.concat().contains("last valid version"));
     assert!(snapshot.check_inventory(&reboot(&[])).is_err());
 

@@ -11,13 +11,13 @@ use pooldeck_planner::{
 use pooldeck_sim::cluster::{PodController, SimCluster, SimPod};
 use pooldeck_state::{
     run::{Outcome, StepState},
-    status::{AlertKind, FleetStatus, Health},
     store::{
         command::{CommandKind, CommandResult},
         metadata::MetadataUpdate,
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::{AlertKind, FleetStatus, Health};
 
 use crate::support::{
     control_planes::resize_to,
@@ -92,7 +92,7 @@ async fn spare_in_maintenance_cannot_join_a_pool() {
     site.sim.power_off(&server);
     site.idle_for(Duration::from_mins(5)).await;
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
-    let for_server = |it: &&pooldeck_state::status::Alert| it.subject == server.as_str();
+    let for_server = |it: &&pooldeck_status::Alert| it.subject == server.as_str();
     assert_eq!(world.alerts.iter().find(for_server), None);
     site.sim.power_on(&server);
 

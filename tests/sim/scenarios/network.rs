@@ -6,10 +6,8 @@ use jiff::SignedDuration;
 use pooldeck_model::{Cni, Role};
 use pooldeck_planner::{ops::Request, plan::Action};
 use pooldeck_sim::cluster::SimCni;
-use pooldeck_state::{
-    run::{Outcome, StepState},
-    status::{FleetStatus, PoolState, ServerCondition},
-};
+use pooldeck_state::run::{Outcome, StepState};
+use pooldeck_status::{FleetStatus, PoolState, ServerCondition};
 
 use crate::support::site::{TestSite, create, joining_server, resize, step_state};
 

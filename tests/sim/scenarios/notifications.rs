@@ -6,13 +6,11 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck_captain::services::notifications::{Evaluation, Ledger, ReceiverKind};
 use pooldeck_model::{ConnectErrorKind, Role, ServerName};
 use pooldeck_sim::ApiFault;
-use pooldeck_state::{
-    status::{AlertTarget, FleetStatus},
-    store::{
-        command::CommandKind,
-        metadata::{AlertId, MetadataUpdate, Severity},
-    },
+use pooldeck_state::store::{
+    command::CommandKind,
+    metadata::{AlertId, MetadataUpdate, Severity},
 };
+use pooldeck_status::{AlertTarget, FleetStatus};
 
 use crate::{crash::remove_worker, support::site::TestSite};
 

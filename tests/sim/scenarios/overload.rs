@@ -10,9 +10,9 @@ use pooldeck_planner::plan::Action;
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::StepState,
-    status::{FleetStatus, ServerCondition, details},
     store::{command::CommandKind, decision::DecisionState},
 };
+use pooldeck_status::{FleetStatus, ServerCondition, details};
 
 use crate::support::{
     automation::sleep_minutes,

@@ -5,9 +5,9 @@ use std::{sync::atomic::Ordering, time::Duration};
 use pooldeck_model::{ConnectErrorKind, ServerName};
 use pooldeck_state::{
     run::{Outcome, Run},
-    status::{AlertTarget, FleetStatus, Health},
     store::snapshot::Snapshot,
 };
+use pooldeck_status::{AlertTarget, FleetStatus, Health};
 use tokio::time::sleep;
 
 use crate::support::site::{TestSite, create, resize};

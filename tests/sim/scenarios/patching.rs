@@ -14,15 +14,15 @@ use pooldeck_planner::{
 use pooldeck_sim::cluster::{PodController, SimCluster};
 use pooldeck_state::{
     run::{AnswerRequest, Outcome},
-    status::{
-        FleetStatus,
-        progress::{PhaseState, RunProgress},
-        upgrades::AvailableUpgrades,
-    },
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState,
     },
+};
+use pooldeck_status::{
+    FleetStatus,
+    progress::{PhaseState, RunProgress},
+    upgrades::AvailableUpgrades,
 };
 
 use crate::support::site::{TestSite, describe_run};

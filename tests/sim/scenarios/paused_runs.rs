@@ -207,7 +207,7 @@ async fn pause_after_the_server_leaves_nothing_cordoned() {
     let run = site.start(reboot(&workers)).await;
     site.wait_until("a reboot", |_| started(&site, run, Action::Reboot).pop())
         .await;
-    let preview = pooldeck_state::commands::preview(
+    let preview = pooldeck_commands::preview(
         &site.snapshot(),
         &CommandKind::Pause(run),
         site.sim.clock.now(),

@@ -12,14 +12,12 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Resize;
 use pooldeck_sim::bmc;
-use pooldeck_state::{
-    status::{AlertKind, FleetStatus, power::PowerPreview},
-    store::{
-        command::{Command, CommandKind, CommandResult},
-        incident::IncidentKind,
-        metadata::Severity,
-    },
+use pooldeck_state::store::{
+    command::{Command, CommandKind, CommandResult},
+    incident::IncidentKind,
+    metadata::Severity,
 };
+use pooldeck_status::{AlertKind, FleetStatus, power::PowerPreview};
 use tokio::time::sleep;
 
 use crate::{crash::control_planes::Change, support::site::TestSite};

@@ -9,12 +9,12 @@ use pooldeck_planner::plan::Action;
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::Outcome,
-    status::FleetStatus,
     store::{
         command::{CommandKind, CommandResult},
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::FleetStatus;
 
 use crate::support::site::{TestSite, resize};
 

@@ -11,7 +11,8 @@ use pooldeck_captain::{CaptainOptions, captain};
 use pooldeck_client::{MAX_FACTS_AGE, stale_before_preview, stale_for_preview};
 use pooldeck_model::{ConnectErrorKind, MachineId, Role, ServerName, ServerStatus};
 use pooldeck_sim::{Clock, LinkFault, fleet, host::SimHost};
-use pooldeck_state::{run::Outcome, status::FleetStatus, store::command::CommandKind};
+use pooldeck_state::{run::Outcome, store::command::CommandKind};
+use pooldeck_status::FleetStatus;
 
 use crate::support::site::{TestSite, resize};
 

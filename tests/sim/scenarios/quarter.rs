@@ -10,11 +10,8 @@ use pooldeck_model::{
     pool::pool_update::BackupUpdate,
 };
 use pooldeck_sim::{ScriptFault, prng::Prng};
-use pooldeck_state::{
-    run::Run,
-    status::{FleetStatus, deadlines},
-    store::command::CommandKind,
-};
+use pooldeck_state::{run::Run, store::command::CommandKind};
+use pooldeck_status::{FleetStatus, deadlines};
 use tokio::time::sleep;
 
 use super::{

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use pooldeck_commands::Intent;
 use pooldeck_model::{
     Automation::{AutoHeal, Autoscale, Schedule},
     AutomationMode, Bytes, Capacity, Diagnostic, ErrorKind, ServerName,
@@ -10,14 +11,13 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::{Move, Replace};
 use pooldeck_state::{
-    commands::{self, Intent},
     run::Outcome,
-    status::{AlertKind, FleetStatus},
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState::Blocked,
     },
 };
+use pooldeck_status::{AlertKind, FleetStatus};
 
 use super::tenants::{change, remove_worker, succeed};
 use crate::support::{
@@ -79,7 +79,7 @@ fn schedule_minimum(site: &TestSite, cores: &str) -> String {
     let Intent::Command(kind) = site.resolve("pool schedule", &fields).unwrap() else {
         unreachable!()
     };
-    let preview = commands::preview(&site.snapshot(), &kind, site.sim.clock.now());
+    let preview = pooldeck_commands::preview(&site.snapshot(), &kind, site.sim.clock.now());
     send(site, kind);
     preview.unwrap().warnings.concat()
 }

@@ -7,9 +7,9 @@ use pooldeck_planner::{plan::Action, steps::NodeEffect};
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::{AnswerRequest, Outcome, Reply, StepState},
-    status::{AlertKind, AlertTarget, FleetStatus},
     store::command::CommandKind,
 };
+use pooldeck_status::{AlertKind, AlertTarget, FleetStatus};
 
 use crate::{
     crash::scenario::Scenario,

@@ -8,18 +8,16 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use pooldeck_captain::{
-    CaptainOptions, InventoryProvider, captain,
-    services::recovery::{
-        BackupFile, Evidence, Recovery, RecoveryKey, SavedConfiguration, collect::collect_evidence,
-        rebuild, require_empty, write,
-    },
-};
+use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
 use pooldeck_model::{
     Bytes, Capacity, Epoch, PoolName, Quarantine, Role, RunId, ScriptVerb, ServerName, ServerState,
     server_state,
 };
 use pooldeck_planner::ops::{Clean, Destroy, Request};
+use pooldeck_recovery::{
+    BackupFile, Evidence, Recovery, RecoveryKey, SavedConfiguration, collect::collect_evidence,
+    rebuild, require_empty, write,
+};
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::Outcome,

@@ -14,12 +14,12 @@ use pooldeck_planner::{
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::{AnswerRequest, Outcome, Reply, StepState},
-    status::{FleetStatus, power::PowerPreview},
     store::{
         StoreError,
         command::{CommandKind, CommandResult},
     },
 };
+use pooldeck_status::{FleetStatus, power::PowerPreview};
 use tokio::task::JoinHandle;
 
 use super::{recovery::recover_store, shutdown::switch_fleet};

@@ -10,9 +10,9 @@ use pooldeck_planner::{
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::{AnswerRequest, Outcome, StepState},
-    status::{FleetStatus, PoolState, doctor},
     store::command::CommandKind,
 };
+use pooldeck_status::{FleetStatus, PoolState, doctor};
 
 use super::patching::{configure, started};
 use crate::support::{

@@ -3,20 +3,18 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use pooldeck_commands::Intent;
 use pooldeck_model::{
     Automation::{Autoscale, Schedule},
     AutomationMode, Bytes, Capacity, Diagnostic,
     auth::token::{Token, TokenRole},
 };
 use pooldeck_sim::cluster::PodController;
-use pooldeck_state::{
-    commands::{self, Intent},
-    status::{FleetStatus, capacity::CapacityWeek, details},
-    store::{
-        command::CommandKind,
-        decision::DecisionState::{Blocked, Idle},
-    },
+use pooldeck_state::store::{
+    command::CommandKind,
+    decision::DecisionState::{Blocked, Idle},
 };
+use pooldeck_status::{FleetStatus, capacity::CapacityWeek, details};
 
 use crate::support::{
     automation::sleep_minutes,
@@ -43,7 +41,8 @@ fn schedule(
     else {
         unreachable!()
     };
-    let mut warnings = commands::preview(&site.snapshot(), &kind, site.sim.clock.now())?.warnings;
+    let mut warnings =
+        pooldeck_commands::preview(&site.snapshot(), &kind, site.sim.clock.now())?.warnings;
     warnings.retain(|warning| !warning.contains("permanent captain"));
     pooldeck_client::send(&*site.store, &"ops1".into(), kind, site.sim.clock.now())
         .map(|_| warnings)

@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use pooldeck_captain::{CaptainOptions, captain};
+use pooldeck_commands::Intent;
 use pooldeck_model::{AutomationMode, Bytes, ConnectErrorKind, RunId, ScriptVerb};
 use pooldeck_sim::{LinkFault, fault::ScriptFault};
-use pooldeck_state::{commands::Intent, run::Outcome, store::command::CommandResult};
+use pooldeck_state::{run::Outcome, store::command::CommandResult};
 
 use crate::support::{
     automation::sleep_minutes,
@@ -120,8 +121,7 @@ async fn fleet_starts_after_an_outage_that_includes_the_captain() {
     site.captain();
     sleep_minutes(1).await;
 
-    let alerts =
-        pooldeck_state::status::FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
+    let alerts = pooldeck_status::FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
     let mut remedies = alerts.iter().flat_map(|alert| alert.hint.remedies());
     assert!(
         remedies.any(|remedy| remedy.command == "fleet start"),
@@ -422,7 +422,7 @@ async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
         panic!("not a command")
     };
     let preview =
-        pooldeck_state::commands::preview(&site.snapshot(), &kind, site.sim.clock.now()).unwrap();
+        pooldeck_commands::preview(&site.snapshot(), &kind, site.sim.clock.now()).unwrap();
     let warnings = preview.warnings.concat();
     assert!(
         warnings.contains("neither backed up nor cordoned"),
@@ -468,8 +468,7 @@ async fn fleet_start_names_an_unreachable_server_that_it_omits() {
     let Ok(Intent::Command(kind)) = site.resolve("fleet start", &[]) else {
         panic!("not a command")
     };
-    let preview =
-        pooldeck_state::commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
+    let preview = pooldeck_commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
     assert_eq!(preview.details, [format!("start {}", servers[0])]);
     let warnings = preview.warnings.concat();
     assert!(

@@ -3,7 +3,8 @@
 use pooldeck_model::{Bytes, Diagnostic, RunId, cluster::termination::Termination};
 use pooldeck_planner::plan::pods::WorkloadResult;
 use pooldeck_sim::cluster::PodController;
-use pooldeck_state::{run::Outcome, status::workloads::WorkloadTable};
+use pooldeck_state::run::Outcome;
+use pooldeck_status::workloads::WorkloadTable;
 
 use crate::support::site::{TestSite, describe_run};
 

@@ -12,12 +12,10 @@
 use std::fmt::Write;
 
 use jiff::{SignedDuration, tz::TimeZone};
+use pooldeck_commands::{Intent, State};
 use pooldeck_model::pool::target::Target;
-use pooldeck_state::{
-    commands::{self, Intent, State},
-    status::FleetStatus,
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::FleetStatus;
 
 use crate::support::{automation::sleep_minutes, site::TestSite};
 
@@ -83,7 +81,7 @@ async fn perform(site: &TestSite, words: &[String]) {
 }
 
 async fn enter(site: &TestSite, path: &str, arguments: &[String]) {
-    let spec = commands::find(path).unwrap();
+    let spec = pooldeck_commands::find(path).unwrap();
     let parser = spec.command().no_binary_name(true);
     let matches = parser.try_get_matches_from(arguments).unwrap();
     let now = site.sim.clock.now();

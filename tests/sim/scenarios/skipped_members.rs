@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pooldeck_commands::{Work, admit};
 use pooldeck_model::{AutomationMode, ScriptVerb, ServerName};
 use pooldeck_planner::{
     ops::{Request, Restart, Upgrade},
@@ -9,7 +10,6 @@ use pooldeck_planner::{
 };
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
-    commands::{Work, admit},
     rules::hold::Conditions,
     run::{AnswerRequest, EventKind, Outcome, Reply},
     store::command::{Command, CommandKind},

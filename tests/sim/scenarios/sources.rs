@@ -7,9 +7,9 @@ use pooldeck_planner::ops::SetSources;
 use pooldeck_sim::prng::CANARY;
 use pooldeck_state::{
     run::{Outcome, manual::ManualProcedure},
-    status::{AlertKind, FleetStatus},
     store::{Store, command::CommandKind},
 };
+use pooldeck_status::{AlertKind, FleetStatus};
 use serde_json::json;
 
 use crate::support::site::{TestSite, resize};

@@ -7,9 +7,9 @@ use pooldeck_model::{ConnectErrorKind, ErrorKind, RunId, ServerName};
 use pooldeck_planner::ops::{Plan, plan};
 use pooldeck_state::{
     run::{Outcome, Run},
-    status::{FleetStatus, runbook},
     store::{Store, StoreError, snapshot::Snapshot},
 };
+use pooldeck_status::{FleetStatus, runbook};
 use tokio::{task::JoinHandle, time::sleep};
 
 use crate::support::site::{TestSite, create, describe_run};

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use pooldeck_model::ConnectErrorKind;
-use pooldeck_state::{
-    status::{AlertKind, FleetStatus},
-    store::{
-        Store,
-        failover::{CaptainHost, CaptainProcess, EndpointStatus, StandbyCheck},
-    },
+use pooldeck_state::store::{
+    Store,
+    failover::{CaptainHost, CaptainProcess, EndpointStatus, StandbyCheck},
 };
+use pooldeck_status::{AlertKind, FleetStatus};
 
 use crate::support::{automation::sleep_minutes, site::TestSite, store::Peers};
 

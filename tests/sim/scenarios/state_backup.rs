@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use pooldeck_captain::services::recovery::BackupFile;
 use pooldeck_model::{Maintenance, Note, ScriptVerb, ServerName};
+use pooldeck_recovery::BackupFile;
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{run::Outcome, store::metadata::maintenance_key};
 

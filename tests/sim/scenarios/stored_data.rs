@@ -3,20 +3,18 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use pooldeck_commands::Visibility;
 use pooldeck_model::{
     Automation::AutoHeal, AutomationMode, ServerName, fleet::data_record::DataRecord,
 };
 use pooldeck_planner::ops::{Destroy, Move, Replace};
-use pooldeck_state::{
-    commands::Visibility,
-    store::{
-        Store,
-        command::CommandKind,
-        decision::DecisionState::Blocked,
-        json,
-        record::{cache_key, key},
-        replica::Entry,
-    },
+use pooldeck_state::store::{
+    Store,
+    command::CommandKind,
+    decision::DecisionState::Blocked,
+    json,
+    record::{cache_key, key},
+    replica::Entry,
 };
 
 use super::tenants::{change, refusal, remove_worker, shop_token, succeed};

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck_captain::{AuditSink, CaptainOptions};
+use pooldeck_commands::admit;
 use pooldeck_model::{
     Actor,
     Automation::{AutoHeal, Autoscale},
@@ -23,7 +24,6 @@ use pooldeck_planner::{
 };
 use pooldeck_sim::LinkFault;
 use pooldeck_state::{
-    commands::admit,
     rules::hold::Conditions,
     run::Outcome,
     store::{
@@ -205,7 +205,7 @@ async fn pool_is_released_as_a_whole_once_no_token_covers_it() {
     let token = shop_token(&site).await;
     let release = CommandKind::Release(site.workers("shop").remove(0));
     let now = site.sim.clock.now();
-    assert!(pooldeck_state::commands::preview(&site.snapshot(), &release, now).is_err());
+    assert!(pooldeck_commands::preview(&site.snapshot(), &release, now).is_err());
 
     apply(&site, CommandKind::RevokeToken(token.name));
     site.submit(release).await;
@@ -583,7 +583,7 @@ async fn grants_of_a_revoked_token_are_deleted_once_the_cluster_responds() {
     site.captain();
     let token = shop_token(&site).await;
     let issue = |by: Actor, id| {
-        pooldeck_state::commands::execute(
+        pooldeck_commands::execute(
             &*site.store,
             &Command::new(by, site.sim.clock.now(), grant(id)),
         )
@@ -618,7 +618,7 @@ async fn protected_grants_do_not_delay_the_others_and_the_alert_names_the_cause(
     let protected: Vec<_> = (10..35).map(|number| format!("ann-{number}")).collect();
     for id in protected.iter().map(String::as_str).chain(["ann-99"]) {
         let command = Command::new(token.actor(), site.sim.clock.now(), grant(id));
-        pooldeck_state::commands::execute(&*site.store, &command).unwrap();
+        pooldeck_commands::execute(&*site.store, &command).unwrap();
     }
     site.sim.cluster("shop", |cluster| {
         cluster.protected_grants.clone_from(&protected);
@@ -631,7 +631,7 @@ async fn protected_grants_do_not_delay_the_others_and_the_alert_names_the_cause(
     .await;
 
     site.idle_for(Duration::from_mins(2)).await;
-    let status = pooldeck_state::status::FleetStatus::new(site.snapshot(), site.sim.clock.now());
+    let status = pooldeck_status::FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let mut alerts = status.alerts.iter();
     let alert = alerts
         .find(|alert| alert.id.as_str() == "shop/revocation")
@@ -680,7 +680,7 @@ async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
             site.sim.clock.now(),
             grant(&format!("ann-{number}")),
         );
-        pooldeck_state::commands::execute(&*site.store, &command).unwrap();
+        pooldeck_commands::execute(&*site.store, &command).unwrap();
     };
     (0..300).for_each(issue);
     site.idle_for(Duration::from_mins(5)).await;

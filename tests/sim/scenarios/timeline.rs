@@ -7,15 +7,15 @@ use pooldeck_model::{ConnectErrorKind, Role, ScriptVerb, ServerName};
 use pooldeck_sim::{ApiFault, ScriptFault};
 use pooldeck_state::{
     run::Outcome,
-    status::{
-        FleetStatus,
-        timeline::{self, EntryType, TimelineEntry, TimelineFilter},
-    },
     store::{
         command::CommandKind,
         incident::{INCIDENT_PREFIX, IncidentKind},
         metadata::{AlertId, Severity},
     },
+};
+use pooldeck_status::{
+    FleetStatus, timeline,
+    timeline::{EntryType, TimelineEntry, TimelineFilter},
 };
 use tokio::time::sleep;
 

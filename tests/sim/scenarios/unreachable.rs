@@ -12,9 +12,9 @@ use pooldeck_planner::{
 use pooldeck_sim::ScriptFault;
 use pooldeck_state::{
     run::{Outcome, StepState},
-    status::FleetStatus,
     store::command::{CommandKind, CommandResult},
 };
+use pooldeck_status::FleetStatus;
 
 use crate::support::site::{TestSite, create, describe_run, joining_server, resize};
 

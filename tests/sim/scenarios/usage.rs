@@ -9,10 +9,8 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Resize;
 use pooldeck_sim::{Clock, fleet};
-use pooldeck_state::{
-    run::Outcome,
-    status::{AlertKind, FleetStatus, PoolState},
-};
+use pooldeck_state::run::Outcome;
+use pooldeck_status::{AlertKind, FleetStatus, PoolState};
 use tokio::time::sleep;
 
 use crate::support::site::{TestSite, create, destroy};

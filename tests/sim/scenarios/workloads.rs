@@ -5,7 +5,8 @@ use std::time::Duration;
 use pooldeck_model::{Bytes, Role, RunId};
 use pooldeck_planner::ops::Resize;
 use pooldeck_sim::{ApiFault, cluster::PodController};
-use pooldeck_state::{run::Outcome, status::workloads::WorkloadTable};
+use pooldeck_state::run::Outcome;
+use pooldeck_status::workloads::WorkloadTable;
 
 use crate::support::site::TestSite;
 

@@ -11,10 +11,8 @@ use pooldeck_model::{
     Capacity, FleetSettingsUpdate,
     auth::token::{Token, TokenRole},
 };
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{Store, command::CommandKind, pool_usage, record::key},
-};
+use pooldeck_state::store::{Store, command::CommandKind, pool_usage, record::key};
+use pooldeck_status::FleetStatus;
 use tokio::time::sleep;
 
 use super::certificates::{expire, renew};

@@ -2,12 +2,10 @@
 //! preview and the confirmation.
 
 use jiff::tz::TimeZone;
+use pooldeck_commands::{Arguments, Intent, Spec, State};
 use pooldeck_model::{Actor, Diagnostic, RunId};
 use pooldeck_planner::{ops::Request, plan::Confirmation};
-use pooldeck_state::{
-    commands::{self, Arguments, Intent, Spec, State},
-    store::command::{CommandKind, CommandResult},
-};
+use pooldeck_state::store::command::{CommandKind, CommandResult};
 
 use super::simulation::{OPERATOR, Simulation};
 
@@ -25,8 +23,8 @@ impl CommandLine {
     /// Parses the arguments of the command `path`.
     pub fn new(path: &str, words: &[String]) -> Result<Self, String> {
         let text = format!("{path} {}", words.join(" "));
-        let spec =
-            commands::find(path).ok_or_else(|| format!("`{text}` is not in the registry"))?;
+        let spec = pooldeck_commands::find(path)
+            .ok_or_else(|| format!("`{text}` is not in the registry"))?;
         let arguments = spec
             .command()
             .no_binary_name(true)
@@ -97,7 +95,7 @@ impl Simulation {
         kind: CommandKind,
     ) -> Result<CommandResult, Diagnostic> {
         let now = self.site.sim.clock.now();
-        let preview = commands::preview(&self.site.store.current(), &kind, now)?;
+        let preview = pooldeck_commands::preview(&self.site.store.current(), &kind, now)?;
         let typed = preview.required_name().map(|(name, _)| name.to_owned());
         self.submit(by, kind.typed(typed)).await
     }

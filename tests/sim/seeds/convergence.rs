@@ -6,9 +6,9 @@ use pooldeck_model::{Pool, ServerName, pool::target::ResizeCause};
 use pooldeck_planner::ops::Request;
 use pooldeck_state::{
     run::{Outcome, Run, StepState},
-    status::{AlertKind, AlertTarget, FleetStatus},
     store::snapshot::Snapshot,
 };
+use pooldeck_status::{AlertKind, AlertTarget, FleetStatus};
 
 use super::simulation::Simulation;
 

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
+use pooldeck_commands::registry;
 use pooldeck_model::{Pool, PoolName, Role, RunId, ServerName};
 use pooldeck_planner::ops::Request;
 use pooldeck_sim::prng::Prng;
-use pooldeck_state::{
-    commands::registry, run::Run, status::FleetStatus, store::snapshot::Snapshot,
-};
+use pooldeck_state::{run::Run, store::snapshot::Snapshot};
+use pooldeck_status::FleetStatus;
 
 use super::{
     client::CommandLine,

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 use pooldeck_model::{Hint, Pool, PoolName, Role, SuggestedCommand, fleet::open_run::RunKind};
 use pooldeck_state::{
     run::Run,
-    status::{Alert, AlertKind, FleetStatus},
     store::{metadata::AlertTarget, snapshot::Snapshot},
 };
+use pooldeck_status::{Alert, AlertKind, FleetStatus};
 use tokio::time::{Instant, sleep};
 
 use super::{

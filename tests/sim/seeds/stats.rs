@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use pooldeck_state::commands::registry;
+use pooldeck_commands::registry;
 
 use super::generators::omission;
 use crate::invariants::Invariant;

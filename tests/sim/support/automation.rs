@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pooldeck_commands::{Intent, State};
 use pooldeck_model::{
     Automation, AutomationSettings, Bytes, Capacity, Diagnostic, FleetSettings, Role, ServerName,
 };
@@ -11,9 +12,7 @@ use pooldeck_sim::{
     populate::{self, PoolTemplate},
 };
 use pooldeck_state::{
-    commands::{self, Intent, State},
     run::Run,
-    status::FleetStatus,
     store::{
         Commit, Store,
         decision::{DecisionState, Verdict},
@@ -21,6 +20,7 @@ use pooldeck_state::{
         record::key,
     },
 };
+use pooldeck_status::FleetStatus;
 
 use super::site::{TestSite, partial_fleet};
 
@@ -111,7 +111,7 @@ impl TestSite {
             now: self.sim.clock.now(),
             zone: &jiff::tz::TimeZone::UTC,
         };
-        commands::find(path)
+        pooldeck_commands::find(path)
             .unwrap()
             .parse(&values)
             .map_err(|invalid| invalid.error)?
@@ -227,10 +227,10 @@ impl TestSite {
     }
 
     /// Returns the alerts, after checking that each command in their hints is a remedy that the registry accepts.
-    fn checked_alerts(&self) -> Vec<pooldeck_state::status::Alert> {
+    fn checked_alerts(&self) -> Vec<pooldeck_status::Alert> {
         let alerts = FleetStatus::new(self.snapshot(), self.sim.clock.now()).alerts;
         for hint in alerts.iter().map(|alert| &alert.hint) {
-            for spec in pooldeck_state::commands::registry() {
+            for spec in pooldeck_commands::registry() {
                 let quoted = [" ", "`"].map(|end| {
                     hint.matches(&format!("`pooldeck {}{end}", spec.path))
                         .count()

@@ -12,10 +12,10 @@ use pooldeck_model::{
 };
 use pooldeck_planner::ops::Request;
 use pooldeck_sim::demo::{Demo, DemoOptions, demo};
-use pooldeck_state::{
-    status::{FleetStatus, PoolState, pool_usage::UsageReport},
-    store::{Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
+use pooldeck_state::store::{
+    Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore,
 };
+use pooldeck_status::{FleetStatus, PoolState, pool_usage::UsageReport};
 
 fn small() -> DemoOptions {
     DemoOptions {

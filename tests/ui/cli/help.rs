@@ -3,7 +3,7 @@
 use std::{env, fs, path::Path};
 
 use pooldeck::cli::{Cli, reference};
-use pooldeck_state::commands::{TaskGroup, command_groups, flag_groups};
+use pooldeck_commands::{TaskGroup, command_groups, flag_groups};
 
 use super::support::{leaf_commands, run};
 

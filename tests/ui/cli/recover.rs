@@ -4,7 +4,7 @@ use std::{fs, io::Cursor, path::Path};
 
 use jiff::Timestamp;
 use pooldeck::cli::{self, Cli, CliCommand, CliContext, CliError, CliExit};
-use pooldeck_captain::services::recovery::collect::collect_evidence;
+use pooldeck_recovery::collect::collect_evidence;
 use pooldeck_sim::Simulator;
 use pooldeck_state::store::{snapshot::Snapshot, sqlite::SqliteStore};
 use serde_json::Value;

@@ -11,14 +11,12 @@ use std::{
 };
 
 use jiff::Timestamp;
-use pooldeck_captain::{
-    CaptainOptions, InventoryProvider, PollIntervals, Retention, captain,
-    services::recovery::RecoveryKey,
-};
+use pooldeck_captain::{CaptainOptions, InventoryProvider, PollIntervals, Retention, captain};
 use pooldeck_model::{
     BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server, ServerName,
     SshAccess,
 };
+use pooldeck_recovery::RecoveryKey;
 use pooldeck_sim::{
     Clock, Simulator,
     host::{SimHardware, SimHost},

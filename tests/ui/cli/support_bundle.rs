@@ -10,13 +10,7 @@ use pooldeck_model::{
     host::evidence::Evidence,
 };
 use pooldeck_sim::ScriptFault;
-use pooldeck_state::{
-    commands,
-    store::{
-        command::{self, CommandKind},
-        sqlite::SqliteStore,
-    },
-};
+use pooldeck_state::store::{command, command::CommandKind, sqlite::SqliteStore};
 use serde_json::Value;
 
 use super::{
@@ -249,7 +243,7 @@ fn names_of_tokens_scopes_and_grant_users_are_masked() {
     ] {
         let kind = CommandKind::Access("web".parse().unwrap(), change);
         let command = command::Command::new(Actor::from("ops1"), jiff::Timestamp::now(), kind);
-        commands::execute(&store, &command).unwrap();
+        pooldeck_commands::execute(&store, &command).unwrap();
     }
 
     let (_, plain) = bundle(&fleet, "--file plain.tar.gz");

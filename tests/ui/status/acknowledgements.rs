@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 
 use jiff::SignedDuration;
 use pooldeck_model::ConnectErrorKind;
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{
-        metadata::{Acknowledged, AlertId, Severity},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    metadata::{Acknowledged, AlertId, Severity},
+    snapshot::Snapshot,
 };
+use pooldeck_status::FleetStatus;
 
 use crate::tui::fixture;
 

@@ -12,13 +12,13 @@ use pooldeck_model::{
 };
 use pooldeck_state::{
     run::{Outcome, Pause, PauseCause},
-    status::FleetStatus,
     store::{
         heartbeat::{GatewayStatus, SuspectedPartition},
         record::EmergencyStop,
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::FleetStatus;
 use strum::IntoEnumIterator;
 
 use crate::tui::fixture::{self, ago, blocked_drain::Story, name};

@@ -5,13 +5,11 @@ use pooldeck_model::{
     Facts, Role,
     cluster::cluster_health::{Certificate, KubeletCertificate},
 };
-use pooldeck_state::{
-    status::deadlines,
-    store::{
-        heartbeat::{CertificatePurpose, LocalCertificate},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    heartbeat::{CertificatePurpose, LocalCertificate},
+    snapshot::Snapshot,
 };
+use pooldeck_status::deadlines;
 
 use crate::tui::fixture;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pooldeck_model::{Bytes, NodeStatus, RunId};
-use pooldeck_state::status::{FleetStatus, review::Change};
+use pooldeck_status::{FleetStatus, review::Change};
 
 use crate::tui::fixture::{self, name};
 

@@ -1,7 +1,7 @@
 //! Selecting servers by size.
 
 use pooldeck_model::Bytes;
-use pooldeck_state::status::server_query::ServerSelector;
+use pooldeck_status::server_query::ServerSelector;
 
 use crate::tui::fixture::{self, name};
 

@@ -4,10 +4,8 @@ use pooldeck_model::{
     ConnectError, ConnectErrorKind, Facts, ServerName, ServerState,
     cluster::node_problem::NodeProblem,
 };
-use pooldeck_state::{
-    status::{FleetStatus, Health, runbook},
-    store::{heartbeat::SuspectedPartition, snapshot::Snapshot},
-};
+use pooldeck_state::store::{heartbeat::SuspectedPartition, snapshot::Snapshot};
+use pooldeck_status::{FleetStatus, Health, runbook};
 
 use crate::tui::fixture::{self, ago, name};
 

@@ -7,7 +7,7 @@ use pooldeck_model::{
     pool::schedule::Schedule,
     usage::HistoryRange,
 };
-use pooldeck_state::status::usage_totals::UsageTotals;
+use pooldeck_status::usage_totals::UsageTotals;
 use pooldeck_tui::Msg;
 
 use super::{driver::Driver, fixture};

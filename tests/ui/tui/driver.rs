@@ -6,10 +6,8 @@ use crossterm::event::{KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{inventory::enable::EnableFile, usage::UsageScope};
 use pooldeck_planner::{ops::Plan, plan::MemberChange};
-use pooldeck_state::{
-    status::FleetStatus,
-    store::command::{Command, CommandKind, CommandResult},
-};
+use pooldeck_state::store::command::{Command, CommandKind, CommandResult};
+use pooldeck_status::FleetStatus;
 use pooldeck_tui::{App, Effect, INPUT_GUARD, Msg, Settings, keymap::Key};
 use ratatui::{Terminal, backend::TestBackend, buffer::Buffer};
 
@@ -76,11 +74,8 @@ impl Driver {
                 vec![Msg::Planned(*ticket, plan.map(Arc::new))]
             }
             Effect::WhatIf(ticket, failure) => {
-                let result = pooldeck_state::status::what_if::WhatIf::new(
-                    self.app.status(),
-                    failure,
-                    self.now,
-                );
+                let result =
+                    pooldeck_status::what_if::WhatIf::new(self.app.status(), failure, self.now);
                 vec![Msg::Predicted(*ticket, result.map(Arc::new))]
             }
             Effect::Submit(_) => vec![Msg::Submitted(Ok(COMMAND_KEY.to_owned()))],

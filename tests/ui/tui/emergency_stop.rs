@@ -1,6 +1,7 @@
 //! What the dashboard shows during an emergency stop.
 
-use pooldeck_state::{status::FleetStatus, store::command::CommandKind};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::FleetStatus;
 use pooldeck_tui::Settings;
 
 use super::{

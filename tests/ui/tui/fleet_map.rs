@@ -1,7 +1,7 @@
 //! The fleet map on the overview.
 
 use pooldeck_model::usage::Ratio;
-use pooldeck_state::status::{FleetStatus, Health, ServerCondition};
+use pooldeck_status::{FleetStatus, Health, ServerCondition};
 use ratatui::buffer::Cell;
 
 use super::{driver::Driver, fixture};

@@ -7,10 +7,8 @@ use std::{
 };
 
 use mimalloc::MiMalloc;
-use pooldeck_state::{
-    status::FleetStatus,
-    store::{record::cache_key, snapshot::SnapshotReader},
-};
+use pooldeck_state::store::{record::cache_key, snapshot::SnapshotReader};
+use pooldeck_status::FleetStatus;
 
 use super::{driver::Driver, fixture};
 

@@ -5,13 +5,11 @@ use pooldeck_model::{
     Hint, Role,
 };
 use pooldeck_planner::ops::Request;
-use pooldeck_state::{
-    status::AlertTarget,
-    store::{
-        command::{CommandKind, CommandResult},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    command::{CommandKind, CommandResult},
+    snapshot::Snapshot,
 };
+use pooldeck_status::AlertTarget;
 use pooldeck_tui::Msg;
 
 use super::{

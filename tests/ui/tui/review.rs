@@ -6,10 +6,8 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, RunId,
     cluster::replacement::{ReplacementFinding, ReplacementProblem},
 };
-use pooldeck_state::{
-    status::FleetStatus,
-    store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
-};
+use pooldeck_state::store::command::{COMMAND_RESULT_TIMEOUT, CommandResult};
+use pooldeck_status::FleetStatus;
 use pooldeck_tui::{Effect, Msg};
 
 use super::{

@@ -220,7 +220,7 @@ fn force_dialog_scrolls_through_a_full_node() {
 }
 
 /// Adds the outages of `count` servers of `web`, which began five minutes ago and lasted for two.
-fn with_outages(count: usize) -> pooldeck_state::status::FleetStatus {
+fn with_outages(count: usize) -> pooldeck_status::FleetStatus {
     use pooldeck_state::store::{
         incident::{Incident, IncidentKind},
         metadata::{AlertTarget, Severity},

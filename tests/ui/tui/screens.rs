@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use pooldeck_model::{Diagnostic, ErrorKind};
-use pooldeck_state::status::FleetStatus;
+use pooldeck_status::FleetStatus;
 use pooldeck_tui::{Appearance, BufferedBackend, Effect, FrameBuffer, MIN_SIZE, Msg, Settings};
 use ratatui::{
     Terminal,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use pooldeck_model::usage::{Ratio, Utilization};
-use pooldeck_state::status::{FleetStatus, ResourceTotals, Total};
+use pooldeck_status::{FleetStatus, ResourceTotals, Total};
 use pooldeck_tui::Msg;
 use ratatui::{layout::Position, style::Modifier};
 

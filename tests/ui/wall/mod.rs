@@ -7,7 +7,7 @@ mod view;
 
 use jiff::{SignedDuration, tz::TimeZone};
 use pooldeck_model::{Diagnostic, usage::UsageHistory};
-use pooldeck_state::status::FleetStatus;
+use pooldeck_status::FleetStatus;
 use pooldeck_tui::{
     Appearance, Theme,
     wall::{WallModel, WallMsg, WallView, draw, feed::FeedMessage, update},

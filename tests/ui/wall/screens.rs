@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use pooldeck_model::{BackupStatus, usage::Ratio};
-use pooldeck_state::status::{AlertKind, Health};
+use pooldeck_status::{AlertKind, Health};
 use pooldeck_tui::wall::{WallEffect, WallMsg, WallView, update, view::WallPool};
 use proptest::prelude::*;
 use ratatui::style::{Color, Modifier};

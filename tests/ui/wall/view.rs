@@ -12,10 +12,8 @@ use pooldeck_model::{
     ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, Repos,
     usage::{UsageHistory, UsageScope},
 };
-use pooldeck_state::{
-    status::{FleetStatus, Health},
-    store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot, usage},
-};
+use pooldeck_state::store::{Store, memory::MemoryStore, record::key, snapshot::Snapshot, usage};
+use pooldeck_status::{FleetStatus, Health};
 use pooldeck_tui::wall::{
     WallView,
     feed::{FeedMessage, ViewReader},
@@ -142,7 +140,7 @@ fn redaction_keeps_harmless_text() {
     let view = view();
     let pools = |health| view.pools.iter().filter(move |pool| pool.health == health);
     assert_eq!(pools(Health::Degraded).next().unwrap().name, "lab");
-    let has_no_path = |alert: &&pooldeck_state::status::Alert| !alert.message.contains("`/");
+    let has_no_path = |alert: &&pooldeck_status::Alert| !alert.message.contains("`/");
     for alert in world.alerts.iter().filter(has_no_path) {
         let hangs = view
             .alerts

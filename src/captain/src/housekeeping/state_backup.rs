@@ -5,12 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use jiff::Timestamp;
 use pooldeck_external::ssh::Transport;
 use pooldeck_model::{PoolName, ServerName};
+use pooldeck_recovery::backup::StateBackup;
 use pooldeck_state::rules::hold::JobKind;
 
-use crate::{
-    jobs::Job, options::CaptainOptions, services::recovery::backup::StateBackup,
-    state::CaptainState,
-};
+use crate::{jobs::Job, options::CaptainOptions, state::CaptainState};
 
 /// The schedule of the state backups, and the uploads in progress.
 #[derive(Default)]

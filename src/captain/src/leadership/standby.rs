@@ -14,6 +14,7 @@ use pooldeck_model::{
     text::plural::count,
 };
 use pooldeck_planner::plan::format::list;
+use pooldeck_recovery::RecoveryKey;
 use pooldeck_state::store::{
     Commit, Store, StoreError,
     failover::{CaptainHost, CaptainProcess, EndpointStatus, FailoverRecord, StandbyCheck},
@@ -30,7 +31,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     options::{CaptainOptions, InventoryProvider},
-    services::recovery::RecoveryKey,
     state::CaptainState,
 };
 

@@ -9,9 +9,10 @@ use pooldeck_model::{
     usage::{HistoryRange, Resource, UsageHistory, UsageScope, Utilization},
 };
 use pooldeck_state::{
-    status::PoolResources,
-    store::{self, Revision, Store, StoreError, snapshot::Snapshot},
+    store,
+    store::{Revision, Store, StoreError, snapshot::Snapshot},
 };
+use pooldeck_status::PoolResources;
 
 use crate::{cache_writer::CacheWriter, state::CaptainState};
 
@@ -92,7 +93,7 @@ impl UsageRecorder {
         let usage = Utilization::of_fleet(fleet, observed, now);
         self.record(&UsageScope::Fleet, usage, TOTALS_INTERVAL, cache, now);
         for pool in fleet.pools.values() {
-            let cluster = snapshot.current_cluster(&pool.name, now);
+            let cluster = pooldeck_status::current_cluster(snapshot, &pool.name, now);
             let resources = PoolResources::of(snapshot, pool, cluster, now);
             for (scope, usage) in [
                 (UsageScope::Pool(pool.name.clone()), resources.usage),

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
+use pooldeck_commands::Work;
 use pooldeck_model::{Actor, Housekeeping, PendingCleanup, Pool, Role, ServerName, ServerStatus};
 use pooldeck_planner::{
     ops::{Clean, Plan, Prewarm, Request, plan},
@@ -19,7 +20,6 @@ use pooldeck_planner::{
     },
 };
 use pooldeck_state::{
-    commands::Work,
     run::Outcome,
     store::{
         Commit, StoreError,

@@ -3,5 +3,4 @@
 pub mod automation;
 pub mod logs;
 pub mod notifications;
-pub mod recovery;
 pub mod timeline;

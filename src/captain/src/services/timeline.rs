@@ -14,13 +14,14 @@ use pooldeck_model::{
 use pooldeck_planner::steps::NodeEffect;
 use pooldeck_state::{
     run::Run,
-    status::{self, Alert, AlertKind, AlertTarget, ServerCondition, ServerRow, format},
     store::{
-        incident::{self, Incident, IncidentKind, MAX_INCIDENTS},
+        incident,
+        incident::{Incident, IncidentKind, MAX_INCIDENTS},
         metadata::Severity,
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::{Alert, AlertKind, AlertTarget, ServerCondition, ServerRow, format};
 
 use super::notifications::Evaluation;
 
@@ -169,9 +170,9 @@ impl Recorder {
 
     /// Compares the current outages and alerts with the stored incidents, and logs the changes.
     fn evaluate(&mut self, snapshot: &Snapshot, log: &mut Log<'_>, now: Timestamp) {
-        let status::Assessment {
+        let pooldeck_status::Assessment {
             servers, alerts, ..
-        } = status::assess(snapshot, now);
+        } = pooldeck_status::assess(snapshot, now);
         let evaluation = Evaluation::of(snapshot, &servers, &alerts, self.started, now);
         let current = conditions(snapshot, &evaluation, &servers, &alerts, now);
 
@@ -448,7 +449,7 @@ fn message_without_age<'a>(evaluation: &Evaluation<'a>, alert: &'a Alert) -> &'a
 
     let includes_age = match alert.kind {
         AlertKind::Fault(kind) => row.condition == ServerCondition::Fault(kind),
-        AlertKind::Server(condition) => condition.health() >= status::Health::Degraded,
+        AlertKind::Server(condition) => condition.health() >= pooldeck_status::Health::Degraded,
         _ => false,
     };
     if includes_age {

@@ -10,6 +10,7 @@ pub mod merge;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use pooldeck_commands::Authorizer;
 use pooldeck_external::ssh;
 use pooldeck_model::{
     Diagnostic, ErrorKind, Member, Pool, RunId, Script, ScriptVerb, Server,
@@ -25,16 +26,13 @@ use pooldeck_planner::{
     ops::Request,
     plan::{RunsOn, script::RunEnv},
 };
-use pooldeck_state::{
-    commands::{self, Authorizer},
-    store::{
-        Commit, Store,
-        audit::{AUDIT_PREFIX, AuditEntry},
-        command::{Command, CommandKind},
-        host, json,
-        record::key,
-        snapshot::{Snapshot, decode},
-    },
+use pooldeck_state::store::{
+    Commit, Store,
+    audit::{AUDIT_PREFIX, AuditEntry},
+    command::{Command, CommandKind},
+    host, json,
+    record::key,
+    snapshot::{Snapshot, decode},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -407,7 +405,7 @@ impl PoolAccess<'_> {
 
         self.require_cluster()?;
         let command = Command::new(self.by.clone(), now, kind.typed(typed));
-        commands::execute(self.store, &command)?;
+        pooldeck_commands::execute(self.store, &command)?;
         Ok(command.at)
     }
 

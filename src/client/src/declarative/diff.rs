@@ -4,10 +4,8 @@ use std::mem::discriminant;
 
 use pooldeck_model::{Diagnostic, ErrorKind, PoolName, shell};
 use pooldeck_planner::ops::Request;
-use pooldeck_state::{
-    run::Run,
-    status::{AlertTarget, FleetStatus},
-};
+use pooldeck_state::run::Run;
+use pooldeck_status::{AlertTarget, FleetStatus};
 
 use super::{Change, PoolFile};
 

@@ -6,7 +6,8 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{Confirmation, MemberChange, PlanError},
 };
-use pooldeck_state::{run::StepTimings, status::review::PlanReview};
+use pooldeck_state::run::StepTimings;
+use pooldeck_status::review::PlanReview;
 
 pub fn review(plan: &Plan) -> PlanReview {
     PlanReview::new(plan, &StepTimings::default())

@@ -9,12 +9,12 @@ use pooldeck_model::{
 };
 use pooldeck_state::{
     run::Run,
-    status::FleetStatus,
     store::{
         NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor, location::StoreLocation,
         snapshot::Snapshot,
     },
 };
+use pooldeck_status::FleetStatus;
 
 use super::{Bundle, Settings};
 use crate::cli::CliResult;

@@ -24,12 +24,12 @@ use pooldeck_model::{
 use pooldeck_planner::plan::command::PROGRAM;
 use pooldeck_state::{
     run::Run,
-    status::FleetStatus,
     store::{
         location::{DefaultLocations, StoreLocation},
         upgrade::FORMAT,
     },
 };
+use pooldeck_status::FleetStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -18,13 +18,13 @@ use pooldeck_model::{
 };
 use pooldeck_state::{
     run::Outcome,
-    status::{AlertTarget, FleetStatus, progress::RunProgress},
     store::{
         Store,
         actor::actor,
         command::{CommandKind, CommandResult},
     },
 };
+use pooldeck_status::{AlertTarget, FleetStatus, progress::RunProgress};
 
 use super::{Bundle, MAX_LOG_BYTES, SupportBundleArgs, recent_runs};
 use crate::cli::{CliContext, CliError, CliResult, session};

@@ -7,10 +7,8 @@ use pooldeck_model::{
     Fleet, Role,
     usage::{HistoryRange, Ratio, UsageHistory, UsageScope, Utilization},
 };
-use pooldeck_state::{
-    status::PoolResources,
-    store::{snapshot::Snapshot, usage},
-};
+use pooldeck_state::store::{snapshot::Snapshot, usage};
+use pooldeck_status::PoolResources;
 
 use super::{
     past_incidents::{POWER_FAILURE, failed_worker},

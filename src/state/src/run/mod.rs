@@ -113,14 +113,13 @@ use pooldeck_planner::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::pause::{REQUESTED_PAUSE, is_same_member};
 pub use self::{
     drain::{BlockedDrain, DrainReport},
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
     event::{Event, EventKind, Outcome, RollbackCause},
     gate::HeldStep,
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
-    pause::{Pause, PauseCause},
+    pause::{Pause, PauseCause, REQUESTED_PAUSE, is_same_member},
     policy::{AUTOMATIC, Departure, Direction},
     result::StepResult,
     schedule::{Job, MAX_RETRY_DELAY},

@@ -18,7 +18,7 @@ use super::{AUTOMATIC, Direction, EventKind, RollbackCause, Run, StepProgress, S
 const MAX_AUTOMATIC_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
 /// The reason that is recorded when an operator pauses a run. It follows `paused by NAME: `.
-pub(crate) const REQUESTED_PAUSE: &str = "no new step starts until the run is resumed";
+pub const REQUESTED_PAUSE: &str = "no new step starts until the run is resumed";
 
 /// Why, and since when, a run starts no new steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Pause {
 }
 
 /// Returns whether two records of a member have the same machine ID and address, or are both absent.
-pub(crate) fn is_same_member(first: Option<&Member>, second: Option<&Member>) -> bool {
+pub fn is_same_member(first: Option<&Member>, second: Option<&Member>) -> bool {
     match (first, second) {
         (Some(first), Some(second)) => {
             first.machine == second.machine && first.address == second.address

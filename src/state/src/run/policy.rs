@@ -624,7 +624,7 @@ impl Run {
     }
 
     /// Returns whether this run only adds servers, and has skipped all of them.
-    pub(crate) fn added_nothing(&self) -> bool {
+    pub fn added_nothing(&self) -> bool {
         let policy = &self.plan().policy;
         let is_grow = policy.leaving.is_empty() && !policy.joining.is_empty();
         is_grow
@@ -635,7 +635,7 @@ impl Run {
     }
 
     /// Returns whether this run only removes servers, and has reverted every removal.
-    pub(crate) fn removed_nothing(&self) -> bool {
+    pub fn removed_nothing(&self) -> bool {
         let policy = &self.plan().policy;
         let is_shrink = policy.joining.is_empty() && !policy.leaving.is_empty();
         is_shrink

@@ -3,7 +3,7 @@
 //! Every command has a general form with all of its options. A command that serves several tasks, such
 //! as `pool set`, also has a shorter form for each.
 
-use pooldeck_state::commands::{Field, Spec, find};
+use pooldeck_commands::{Field, Spec, find};
 
 use crate::keymap::Command;
 

@@ -15,6 +15,9 @@ pub mod wording;
 use std::collections::BTreeMap;
 
 use jiff::{Timestamp, tz::TimeZone};
+use pooldeck_commands::{
+    Field, FieldKind, Intent, InvalidField, Spec, State, Values, preview, registry,
+};
 use pooldeck_model::{
     BackupSettings, Diagnostic, ErrorKind, Pool, Role, SuggestedCommand,
     fleet::note::{parse_expiry, parse_moment},
@@ -23,11 +26,8 @@ use pooldeck_model::{
     units::Interval,
 };
 use pooldeck_planner::plan::procedures::control_planes::CONTROL_PLANES;
-use pooldeck_state::{
-    commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, preview, registry},
-    status::{format, upgrades::AvailableUpgrades},
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{format, upgrades::AvailableUpgrades};
 use serde_json::{Value, json};
 
 use self::catalog::{FORMS, Form};

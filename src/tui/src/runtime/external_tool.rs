@@ -97,7 +97,7 @@ pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String,
     }
 
     let result = String::from_utf8_lossy(&output.stdout);
-    Ok(pooldeck_state::status::format::sentence(result.trim()))
+    Ok(pooldeck_status::format::sentence(result.trim()))
 }
 
 /// Runs `pooldeck server ssh`. `command` is `pooldeck server` without a subcommand.

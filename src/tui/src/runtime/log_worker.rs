@@ -11,7 +11,7 @@ use std::{
 
 use pooldeck_client::LogReader;
 use pooldeck_model::{Diagnostic, ErrorKind, ServerName, cluster::logs::LogQuery};
-use pooldeck_state::status::FleetStatus;
+use pooldeck_status::FleetStatus;
 
 use super::UiEvent;
 use crate::Msg;

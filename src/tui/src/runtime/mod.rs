@@ -46,13 +46,11 @@ use pooldeck_model::{
     Diagnostic, ErrorKind, PoolName, ServerName,
     inventory::{Environment, enable},
 };
-use pooldeck_state::{
-    status::{FleetStatus, time_zone},
-    store::{
-        Store,
-        command::{Sent, Submission},
-    },
+use pooldeck_state::store::{
+    Store,
+    command::{Sent, Submission},
 };
+use pooldeck_status::{FleetStatus, time_zone};
 
 use self::{
     autostart::CaptainStarter,

@@ -5,15 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Actor, cluster::replacement::CHECK_LIFETIME};
 use pooldeck_planner::ops::Request;
-use pooldeck_state::{
-    status::{
-        FleetStatus,
-        what_if::{Failure, WhatIf},
-    },
-    store::{
-        Store,
-        command::{CommandKind, StaleFacts},
-    },
+use pooldeck_state::store::{
+    Store,
+    command::{CommandKind, StaleFacts},
+};
+use pooldeck_status::{
+    FleetStatus,
+    what_if::{Failure, WhatIf},
 };
 
 use crate::planning::PlanResult;

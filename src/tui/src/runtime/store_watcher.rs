@@ -15,9 +15,9 @@ use pooldeck_client::StatusReader;
 use pooldeck_model::cluster::pool_usage::Grouping;
 use pooldeck_state::{
     run::Run,
-    status::FleetStatus,
     store::{Store, StoreError},
 };
+use pooldeck_status::FleetStatus;
 
 use super::UiEvent;
 use crate::{Msg, Subscription};

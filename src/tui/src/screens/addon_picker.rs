@@ -8,7 +8,7 @@ use pooldeck_model::{
     addon::{AddonName, Assignment, Capability},
 };
 use pooldeck_planner::plan::addons::AddonSelection;
-use pooldeck_state::status::FleetStatus;
+use pooldeck_status::FleetStatus;
 use ratatui::{
     buffer::Buffer,
     layout::Rect,

@@ -1,10 +1,7 @@
 //! A pool's add-ons: the enabled ones with their health, and those that can be enabled.
 
 use pooldeck_model::{PoolName, addon::AddonName};
-use pooldeck_state::status::{
-    addons::{self, AddonRow},
-    format,
-};
+use pooldeck_status::{addons, addons::AddonRow, format};
 use ratatui::{
     buffer::Buffer,
     layout::{Position, Rect},

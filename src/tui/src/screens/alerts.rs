@@ -1,11 +1,8 @@
 //! The alerts tab: conditions that need attention, with the next action for the selected one.
 
 use pooldeck_model::usage::UsageScope;
-use pooldeck_state::{
-    run::Run,
-    status::{Alert, AlertTarget, Health, format},
-    store::metadata::AlertId,
-};
+use pooldeck_state::{run::Run, store::metadata::AlertId};
+use pooldeck_status::{Alert, AlertTarget, Health, format};
 use ratatui::{
     buffer::Buffer,
     layout::{Position, Rect},

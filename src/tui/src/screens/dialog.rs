@@ -1,13 +1,11 @@
 //! A popup that explains an action, collects its arguments and asks for confirmation.
 
 use crossterm::event::{Event, KeyModifiers};
+use pooldeck_commands::preview;
 use pooldeck_model::{Diagnostic, SuggestedCommand, suggest};
 use pooldeck_planner::ops::Request;
-use pooldeck_state::{
-    commands::preview,
-    status::{Health, format},
-    store::command::CommandKind,
-};
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{Health, format};
 use ratatui::{
     buffer::Buffer,
     layout::Rect,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{Diagnostic, ServerName, inventory::enable::EnableFile};
-use pooldeck_state::status::{Health, format, onboarding::SetupTasks, onboarding_rows};
+use pooldeck_status::{Health, format, onboarding::SetupTasks, onboarding_rows};
 use ratatui::{buffer::Buffer, layout::Rect};
 
 use super::{KeyHint, Screen, ScreenKind, text_page::TextPage};

@@ -1,9 +1,9 @@
 //! The history tab: the timeline of runs, commands, decisions, outages, reboots and alerts.
 
 use pooldeck_model::{PoolName, ServerName};
-use pooldeck_state::status::{
-    Health, format,
-    timeline::{self, EntryType, TimelineEntry, TimelineKey},
+use pooldeck_status::{
+    Health, format, timeline,
+    timeline::{EntryType, TimelineEntry, TimelineKey},
 };
 use ratatui::{
     buffer::Buffer,

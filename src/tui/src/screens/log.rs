@@ -11,7 +11,7 @@ use pooldeck_model::{
     cluster::logs::{LogGap, LogLine, LogQuery, LogSource, LogTail},
     health::FaultKind,
 };
-use pooldeck_state::status::{Health, ServerRow, format};
+use pooldeck_status::{Health, ServerRow, format};
 use ratatui::{
     buffer::Buffer,
     layout::Rect,

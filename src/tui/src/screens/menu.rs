@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck_model::{ServerName, name::natural_cmp};
-use pooldeck_state::status::{AlertTarget, FleetStatus};
+use pooldeck_status::{AlertTarget, FleetStatus};
 use ratatui::{
     buffer::Buffer,
     layout::{Margin, Position, Rect},

@@ -7,7 +7,7 @@ use pooldeck_model::{
     name::natural_cmp,
     usage::{Ratio, Resource, UsageScope},
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     AlertCounts, Health, PoolRow, automation, fleet_map::FleetMap, format, progress::RunProgress,
     run_activity, run_health,
 };

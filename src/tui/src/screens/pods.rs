@@ -11,7 +11,7 @@ use pooldeck_model::{
     name::natural_cmp,
     pool::labels::LabelSelector,
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health, format,
     pool_usage::{UsageReport, amount_text},
 };

@@ -6,7 +6,7 @@ use pooldeck_model::{
     health::Explanation,
     usage::{Resource, UsageScope},
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, addons::AddonState,
     automation, certificate_expiries, details, format, server_query::ServerSort, target,
 };

@@ -6,7 +6,7 @@ use pooldeck_model::{
     shell,
     usage::UsageScope,
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health, format,
     pool_usage::{GroupRow, TOTAL, UsageReport, UsageSection, amount_text, bucket_label},
     usage_csv,

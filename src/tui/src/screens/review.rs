@@ -14,13 +14,11 @@ use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Confirmation, IfBlocked, command::with_program, compare},
 };
-use pooldeck_state::{
-    status::{
-        Health, format,
-        review::{Change, Finding, MemberGroup, PlanReview, RequestedShare, RequestedShares},
-        workloads::{WorkloadRow, WorkloadTable},
-    },
-    store::command::CommandKind,
+use pooldeck_state::store::command::CommandKind;
+use pooldeck_status::{
+    Health, format,
+    review::{Change, Finding, MemberGroup, PlanReview, RequestedShare, RequestedShares},
+    workloads::{WorkloadRow, WorkloadTable},
 };
 use ratatui::{
     buffer::Buffer,

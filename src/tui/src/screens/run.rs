@@ -2,14 +2,12 @@
 
 use jiff::Timestamp;
 use pooldeck_model::{RunId, ServerName, shell};
-use pooldeck_state::{
-    run::{BlockedDrain, Outcome, PRUNED, Run},
-    status::{
-        Health, drill, events, format,
-        progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
-        run_activity, run_health, run_state,
-        workloads::WorkloadTable,
-    },
+use pooldeck_state::run::{BlockedDrain, Outcome, PRUNED, Run};
+use pooldeck_status::{
+    Health, drill, events, format,
+    progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
+    run_activity, run_health, run_state,
+    workloads::WorkloadTable,
 };
 use ratatui::{
     buffer::Buffer,

@@ -1,10 +1,8 @@
 //! The runs tab: open runs first, then finished ones.
 
 use pooldeck_model::RunId;
-use pooldeck_state::{
-    run::Run,
-    status::{Health, format, progress::RunProgress, run_health, run_state},
-};
+use pooldeck_state::run::Run;
+use pooldeck_status::{Health, format, progress::RunProgress, run_health, run_state};
 use ratatui::{
     buffer::Buffer,
     layout::{Position, Rect},

@@ -4,7 +4,7 @@ use pooldeck_model::{
     PreflightFinding, ServerName, ServerState,
     usage::{Resource, UsageScope},
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     AlertTarget, Health, ResourceTotals, ServerRow, Total, details, format, last_failure_on,
     runbook,
 };

@@ -6,7 +6,7 @@ use pooldeck_model::{
     Capacity, ServerName, ServerState,
     usage::{Resource, UsageScope},
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     FleetStatus, Health, Readiness, ServerCondition, ServerRow, format,
     onboarding::onboarding_row,
     server_query::{ServerSelector, ServerSort},

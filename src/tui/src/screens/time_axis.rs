@@ -7,7 +7,7 @@ use pooldeck_model::{
     cluster::pool_usage::{point_index, step},
     usage::{HistoryRange, UsageScope},
 };
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health,
     timeline::{TimelineEntry, TimelineFilter, TimelineKey},
 };

@@ -1,7 +1,7 @@
 //! The row of CPU and memory charts on the overview, pool and server pages.
 
 use pooldeck_model::usage::{Ratio, Resource, UsageScope, Utilization};
-use pooldeck_state::status::{ResourceTotals, Total};
+use pooldeck_status::{ResourceTotals, Total};
 use ratatui::{
     buffer::Buffer,
     layout::{

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pooldeck_model::{Diagnostic, ServerName, usage::Resource};
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health, format,
     what_if::{Failure, SCOPE_WARNING, WhatIf, ZoneCapacity},
 };

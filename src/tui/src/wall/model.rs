@@ -3,7 +3,7 @@
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use pooldeck_model::Diagnostic;
-use pooldeck_state::status::{HEARTBEAT_TIMEOUT, Health, format};
+use pooldeck_status::{HEARTBEAT_TIMEOUT, Health, format};
 
 use super::{
     feed::FeedMessage,

@@ -10,11 +10,11 @@ use pooldeck_model::{
 };
 use pooldeck_state::{
     run::Run,
-    status::{
-        Alert, AlertKind, FleetStatus, Health, PoolRow, ResourceTotals, fleet_map::FleetMap,
-        format, progress::RunProgress, run_activity, run_health,
-    },
     store::{heartbeat::CaptainStatus, record::EmergencyStop},
+};
+use pooldeck_status::{
+    Alert, AlertKind, FleetStatus, Health, PoolRow, ResourceTotals, fleet_map::FleetMap, format,
+    progress::RunProgress, run_activity, run_health,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! A chart of cores or GiB over time, with a scale that fits its values.
 
 use pooldeck_model::cluster::pool_usage::Metric;
-use pooldeck_state::status::pool_usage::amount_text;
+use pooldeck_status::pool_usage::amount_text;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, widgets::Widget};
 
 use super::chart::Chart;

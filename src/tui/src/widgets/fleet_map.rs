@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use pooldeck_model::usage::Resource;
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health, ServerRow,
     fleet_map::{FleetMap, MapServer},
     format,

@@ -1,7 +1,7 @@
 //! One-line gauges. They are text, unlike ratatui's, so that they fit in table cells.
 
 use pooldeck_model::usage::{Ratio, Resource};
-use pooldeck_state::status::format;
+use pooldeck_status::format;
 use ratatui::{
     style::Style,
     text::{Line, Span},

@@ -1,7 +1,7 @@
 //! Wrapped text, and a scrolling stack of text panels.
 
 use pooldeck_model::Diagnostic;
-use pooldeck_state::status::Health;
+use pooldeck_status::Health;
 use ratatui::{
     buffer::Buffer,
     layout::Rect,

@@ -3,7 +3,7 @@
 //! Neighbouring zones share a row if there are too few. Each row lists its worst state first, so a
 //! failure is visible at any scale.
 
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health,
     fleet_map::{FleetMap, ZoneCounts},
     format,

@@ -10,13 +10,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{PoolName, ServerName, ServerState, host::power::BmcStatus};
-use pooldeck_state::{
-    status::{Alert, AlertKind, AlertTarget, FleetStatus, Health, ServerRow, is_recent},
-    store::{
-        metadata::{AlertId, Severity},
-        snapshot::Snapshot,
-    },
+use pooldeck_state::store::{
+    metadata::{AlertId, Severity},
+    snapshot::Snapshot,
 };
+use pooldeck_status::{Alert, AlertKind, AlertTarget, FleetStatus, Health, ServerRow, is_recent};
 use serde::{Deserialize, Serialize};
 
 use super::{Message, MessageStatus, Notice, ReceiverKind};
@@ -52,7 +50,7 @@ impl<'a> Evaluation<'a> {
         )
     }
 
-    /// Creates an evaluation from the server rows and alerts that [`pooldeck_state::status::assess`] returns.
+    /// Creates an evaluation from the server rows and alerts that [`pooldeck_status::assess`] returns.
     pub(crate) fn of(
         snapshot: &'a Snapshot,
         servers: &'a [ServerRow],

@@ -2,10 +2,8 @@
 
 use jiff::Timestamp;
 use pooldeck_model::FleetId;
-use pooldeck_state::{
-    status::{Alert, AlertTarget},
-    store::metadata::{AlertId, Severity},
-};
+use pooldeck_state::store::metadata::{AlertId, Severity};
+use pooldeck_status::{Alert, AlertTarget};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

@@ -11,10 +11,8 @@ use futures::FutureExt;
 use jiff::Timestamp;
 use pooldeck_client::StatusReader;
 use pooldeck_model::{Diagnostic, Epoch, ErrorKind};
-use pooldeck_state::{
-    status::HEARTBEAT_TIMEOUT,
-    store::{Commit, Store, StoreError, json, record::key, snapshot::decode},
-};
+use pooldeck_state::store::{Commit, Store, StoreError, json, record::key, snapshot::decode};
+use pooldeck_status::HEARTBEAT_TIMEOUT;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -2,7 +2,7 @@
 
 use pooldeck_model::Diagnostic;
 use pooldeck_planner::ops::Plan;
-use pooldeck_state::status::{
+use pooldeck_status::{
     Health, PoolRow,
     review::{Change, Finding, PlanReview},
 };

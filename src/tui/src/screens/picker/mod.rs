@@ -25,7 +25,7 @@ use pooldeck_planner::{
     ops::{Move, Plan},
     plan::{MemberChange, procedures::control_planes::CONTROL_PLANES},
 };
-use pooldeck_state::status::{FleetStatus, server_query::ServerSort};
+use pooldeck_status::{FleetStatus, server_query::ServerSort};
 use ratatui::{
     buffer::Buffer,
     layout::{Position, Rect},

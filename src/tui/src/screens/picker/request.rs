@@ -15,7 +15,7 @@ use pooldeck_planner::{
     ops::{Create, Request, Resize},
     plan::procedures::endpoint::EndpointRequest,
 };
-use pooldeck_state::status::{FleetStatus, ServerRow};
+use pooldeck_status::{FleetStatus, ServerRow};
 
 use super::{FieldError, Focus, Picker};
 use crate::widgets::input::TextInput;

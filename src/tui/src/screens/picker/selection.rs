@@ -12,7 +12,7 @@ use pooldeck_planner::{
         sizing::workers::{addition_order, removal_order},
     },
 };
-use pooldeck_state::status::{FleetStatus, ServerRow};
+use pooldeck_status::{FleetStatus, ServerRow};
 
 use super::{Focus, GIB, Picker, request::selector_for};
 use crate::{

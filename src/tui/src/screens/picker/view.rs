@@ -1,7 +1,7 @@
 //! Draws the picker: the fields at the top, and the servers or add-ons beside the effect.
 
 use pooldeck_model::{Capacity, ServerName, usage::Resource};
-use pooldeck_state::status::{Health, ServerRow, format, server_query::ServerSort};
+use pooldeck_status::{Health, ServerRow, format, server_query::ServerSort};
 use ratatui::{
     buffer::Buffer,
     layout::{Constraint, Layout, Rect},

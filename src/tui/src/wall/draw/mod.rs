@@ -5,7 +5,7 @@ mod overview;
 mod tile;
 
 use jiff::Timestamp;
-use pooldeck_state::status::{Health, format};
+use pooldeck_status::{Health, format};
 use ratatui::{
     Frame,
     buffer::Buffer,

@@ -1,6 +1,6 @@
 //! The main screen: a grid of pool tiles above the fleet map, alerts and runs.
 
-use pooldeck_state::status::{Health, format};
+use pooldeck_status::{Health, format};
 use ratatui::{
     buffer::Buffer,
     layout::{

@@ -1,7 +1,7 @@
 //! One pool on the wall. In order of size, it shows the pool's health, its name, and its CPU and memory usage.
 
 use pooldeck_model::usage::{Ratio, Resource};
-use pooldeck_state::status::{Health, format};
+use pooldeck_status::{Health, format};
 use ratatui::{
     buffer::Buffer,
     layout::{Rect, Size},

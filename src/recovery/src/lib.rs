@@ -1,0 +1,33 @@
+//! Backs up each pool's state to its members, and rebuilds the store after a loss.
+//!
+//! The captain uploads the state with [`backup`]. `pooldeck recover` then uses
+//! [`collect`] to gather [`Evidence`], [`rebuild()`] to derive the state, and [`write()`] to save it.
+//!
+//! # Trust
+//!
+//! Root on a member can read and forge its backup. The plain part of a [`BackupFile`] therefore
+//! describes one pool and is accepted only for that pool. Repositories and SSH settings come from
+//! the inventory, runs are never restored, and a backup cannot cause a cleanup. The
+//! [`Configuration`] is encrypted and authenticated with a [`RecoveryKey`] that no member has.
+
+mod authenticate;
+pub mod backup;
+pub mod collect;
+mod configuration;
+mod evidence;
+mod key;
+mod persist;
+mod pool_state;
+mod rebuild;
+
+pub use self::{
+    configuration::{Configuration, SavedConfiguration},
+    evidence::{ClusterDescription, Evidence, FetchedBackup, HostHistory, PoolSettings},
+    key::RecoveryKey,
+    persist::{require_empty, write},
+    pool_state::BackupFile,
+    rebuild::{Conflict, EvidenceSource, RecoveredPool, Recovery, rebuild},
+};
+
+#[cfg(test)]
+mod tests;
