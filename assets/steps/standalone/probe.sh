@@ -690,7 +690,7 @@ node_services() {
     restarted_services
 }
 # Reports when systemd last started containerd or the kubelet after an exit. A start by an operator resets NRestarts.
-# One that lasted under 20 seconds is omitted: the service is down then, which other facts show.
+# One that lasted under 5 seconds is omitted: the service is down then, which other facts show.
 restarted_services() {
     capture 3 env TZ=UTC systemctl show containerd kubelet -p Id,NRestarts,ExecMainStartTimestamp,ExecMainExitTimestamp
     case $output in *NRestarts=[1-9]*) ;; *) return 0 ;; esac
@@ -700,7 +700,7 @@ restarted_services() {
             NRestarts) count=$value ;;
             ExecMainStartTimestamp) started=$(date -d "${value:-now}" +%s) ;;
             ExecMainExitTimestamp) ended=$(date -d "${value:-now}" +%s) ;;
-            '') [ "$count" = 0 ] || [ $((ended - started)) -lt 20 ] || emit restarted_service "$unit $started" ;;
+            '') [ "$count" = 0 ] || [ $((ended - started)) -lt 5 ] || emit restarted_service "$unit $started" ;;
         esac
     done
 }

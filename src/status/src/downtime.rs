@@ -39,7 +39,8 @@ pub fn updated_history(snapshot: &Snapshot, name: &PoolName) -> HealthHistory {
     history
 }
 
-/// Returns whether [`is_changing`] held for the server at any time of a past `period`.
+/// Returns whether a step may have disturbed the server at any time of a past `period`. Unlike
+/// [`is_changing`], this includes failed steps, whose restarts are no fault of their own.
 fn was_changing(
     snapshot: &Snapshot,
     name: &ServerName,
@@ -54,8 +55,8 @@ fn was_changing(
             let mut changes =
                 steps.filter(|(step, progress)| can_cause_faults(step) && progress.changes);
             changes.any(|(_, progress)| {
-                let is_running =
-                    run.is_open() && run.paused.is_none() && progress.ended_at.is_none();
+                let is_held = run.paused.is_some() || run.waiting.contains_key(name);
+                let is_running = run.is_open() && !is_held && progress.ended_at.is_none();
                 let end = progress.ended_at.unwrap_or(run.last_event_at);
                 progress
                     .started_at

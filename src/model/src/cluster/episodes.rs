@@ -9,6 +9,9 @@ pub const MAX_CALM: SignedDuration = SignedDuration::from_mins(20);
 /// The shortest time without an episode that ends a fault.
 const MIN_CALM: SignedDuration = SignedDuration::from_mins(1);
 
+/// How long a symptom is kept if nothing shows whether it continues. Other faults explain that lack.
+const MAX_AGE: SignedDuration = SignedDuration::from_hours(1);
+
 /// How many times longer than between its episodes a symptom must be absent to count as over.
 const CALM_FACTOR: i32 = 3;
 
@@ -21,8 +24,9 @@ pub struct Episodes {
     last_end: Timestamp,
     /// The longest time between two of them.
     longest_calm: SignedDuration,
-    /// When the symptom was last looked for. Time after that is no evidence of a recovery.
     checked_at: Timestamp,
+    /// For how long it has been seen to be absent since the last episode.
+    calm: SignedDuration,
 }
 
 impl Episodes {
@@ -34,6 +38,7 @@ impl Episodes {
             last_end: end,
             longest_calm: SignedDuration::ZERO,
             checked_at: end,
+            calm: SignedDuration::ZERO,
         }
     }
 
@@ -51,12 +56,25 @@ impl Episodes {
             self.last_start = start;
             self.longest_calm = self.longest_calm.max(calm);
         }
-        self.last_end = self.last_end.max(end);
+        if end > self.last_end {
+            self.last_end = end;
+            self.calm = SignedDuration::ZERO;
+        }
         is_new
     }
 
-    /// Notes that every episode until `at` has been recorded.
-    pub fn check(&mut self, at: Timestamp) {
+    /// Returns the time of the last [`Self::check`].
+    pub const fn checked_at(&self) -> Timestamp {
+        self.checked_at
+    }
+
+    /// Advances to `at`. The time since the last check is evidence of a recovery only if the symptom
+    /// `was_watched`, which means that its episodes in that time have been recorded.
+    pub fn check(&mut self, at: Timestamp, was_watched: bool) {
+        let elapsed = at.duration_since(self.checked_at.max(self.last_end));
+        if was_watched && elapsed.is_positive() {
+            self.calm += elapsed;
+        }
         self.checked_at = self.checked_at.max(at);
     }
 
@@ -66,21 +84,17 @@ impl Episodes {
     }
 
     pub fn is_over(&self) -> bool {
-        self.calm() >= self.required_calm()
+        self.calm >= self.required_calm()
     }
 
-    /// Returns whether another episode would be unrelated to these.
+    /// Returns whether the episodes can be forgotten.
     pub fn has_expired(&self) -> bool {
-        self.calm() >= MAX_CALM
+        self.calm >= MAX_CALM || self.checked_at.duration_since(self.last_end) >= MAX_AGE
     }
 
     /// Returns the time from the first episode to the last.
     pub fn span(&self) -> SignedDuration {
         self.last_start.duration_since(self.first_start)
-    }
-
-    fn calm(&self) -> SignedDuration {
-        self.checked_at.duration_since(self.last_end)
     }
 }
 
@@ -98,9 +112,9 @@ mod tests {
         episodes.record(at(110), at(120));
         assert!(!episodes.is_over());
 
-        episodes.check(at(419));
+        episodes.check(at(419), true);
         assert!(!episodes.is_over());
-        episodes.check(at(420));
+        episodes.check(at(420), true);
         assert!(episodes.is_over() && !episodes.has_expired());
 
         episodes.record(at(500), at(510));
@@ -108,11 +122,23 @@ mod tests {
     }
 
     #[test]
+    fn unwatched_symptom_lasts_for_an_hour() {
+        let mut episodes = Episodes::new(at(0), at(10));
+
+        episodes.check(at(3000), false);
+        episodes.check(at(3030), true);
+        assert!(!episodes.is_over() && !episodes.has_expired());
+
+        episodes.check(at(3610), false);
+        assert!(episodes.has_expired());
+    }
+
+    #[test]
     fn repeated_and_unrelated_episodes_are_not_counted() {
         let mut episodes = Episodes::new(at(0), at(10));
 
         assert!(!episodes.record(at(0), at(600)));
-        episodes.check(at(610));
+        episodes.check(at(610), true);
         assert_eq!((episodes.count, episodes.is_over()), (1, false));
 
         episodes.record(at(1800), at(1810));

@@ -23,6 +23,9 @@ use crate::{
 /// An increase over a longer time could have happened long ago.
 const MAX_READING_AGE: SignedDuration = SignedDuration::from_mins(5);
 
+/// Inspections are more frequent during a fault, which must not split one episode into several.
+const MIN_READING_AGE: SignedDuration = SignedDuration::from_secs(25);
+
 /// How long a new etcd member disturbs the others. It also allows for clock skew.
 const ETCD_STARTUP_TIME: SignedDuration = SignedDuration::from_secs(30);
 
@@ -170,9 +173,16 @@ impl HealthHistory {
         }
 
         for symptom in &mut self.symptoms {
-            if symptom.restart.is_some() {
-                symptom.episodes.check(now);
+            if symptom.restart.is_none() {
+                continue;
             }
+
+            // Restarts are reported only for a Ready node.
+            let node = cluster.nodes.get(symptom.server.as_str());
+            let is_visible = node.is_some_and(|node| node.ready) || symptom.kind.follows_leader();
+            let period = symptom.episodes.checked_at()..=now;
+            let was_watched = is_visible && !is_planned(&symptom.server, period);
+            symptom.episodes.check(now, was_watched);
         }
     }
 
@@ -182,6 +192,13 @@ impl HealthHistory {
         at: Timestamp,
         is_planned: IsPlanned<'_>,
     ) {
+        let of_etcd = self.etcd_members.values().map(|reading| reading.at);
+        let of_api_servers = self.api_servers.values().map(|reading| reading.at);
+        let last_read = of_etcd.chain(of_api_servers).max();
+        if last_read.is_some_and(|last| at.duration_since(last).abs() < MIN_READING_AGE) {
+            return;
+        }
+
         // A restart of etcd shows in every counter, and is a symptom of its own.
         let starts = status
             .etcd_counters
@@ -197,6 +214,7 @@ impl HealthHistory {
         };
 
         let mut found = Vec::new();
+        let mut compared_members = Vec::new();
         for (name, &counters) in &status.etcd_counters {
             let earlier = self
                 .etcd_members
@@ -205,6 +223,7 @@ impl HealthHistory {
                 continue;
             };
 
+            compared_members.push(name);
             if counters.has_slow_disk_since(&earlier.counters) {
                 found.push((SymptomKind::SlowDisk, name));
             }
@@ -217,14 +236,17 @@ impl HealthHistory {
         }
 
         // Only an API server that is ready again has a reading, so that each outage is one episode.
+        let mut compared_api_servers = Vec::new();
         for (name, &counters) in &status.api_server_counters {
             let earlier = self
                 .api_servers
                 .insert(name.clone(), Reading { at, counters });
-            if let Some(earlier) = earlier
-                && is_comparable(name, earlier.at)
-                && counters.has_stalled_since(&earlier.counters)
-            {
+            let Some(earlier) = earlier.filter(|earlier| is_comparable(name, earlier.at)) else {
+                continue;
+            };
+
+            compared_api_servers.push(name);
+            if counters.has_stalled_since(&earlier.counters) {
                 found.push((SymptomKind::Stall, name));
             }
         }
@@ -233,10 +255,15 @@ impl HealthHistory {
             self.record(kind, name, at..=at, None);
         }
         for symptom in &mut self.symptoms {
-            if symptom.restart.is_none() && status.api_server_counters.contains_key(&symptom.server)
-            {
-                symptom.episodes.check(at);
-            }
+            let was_watched = match symptom.kind {
+                SymptomKind::Restart(_) => continue,
+                SymptomKind::Stall => compared_api_servers.contains(&&symptom.server),
+                SymptomKind::SlowDisk | SymptomKind::SlowRequests => {
+                    compared_members.contains(&&symptom.server)
+                }
+                SymptomKind::LeaderChange => !compared_members.is_empty(),
+            };
+            symptom.episodes.check(at, was_watched);
         }
     }
 

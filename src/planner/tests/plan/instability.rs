@@ -57,6 +57,10 @@ impl Watched {
 
     /// Records an inspection after 30 seconds, in which these counters are higher than recorded.
     fn inspect(&mut self, increases: &[(&str, u32)]) {
+        self.inspect_after(30, increases);
+    }
+
+    fn inspect_after(&mut self, seconds: i64, increases: &[(&str, u32)]) {
         let pool = &self.fixture.fleet.pools["web"];
         let recorded = INSPECTION.replace("10.77.0.11", &pool.members["c1"].address.to_string());
 
@@ -72,7 +76,7 @@ impl Watched {
         }
 
         let result = ControlPlaneStatus::parse(&output, pool);
-        self.observe(30, |cluster, at| {
+        self.observe(seconds, |cluster, at| {
             cluster.inspection = Some(Arc::new(Inspection { at, result }));
         });
     }
@@ -133,6 +137,35 @@ fn second_stall_is_reported_until_a_long_calm_has_been_observed() {
     assert!(pool.instability().is_some(), "time alone is no evidence");
 
     pool.inspect(&[(FAILED_CHECKS, 16)]);
+    assert_eq!(pool.instability(), None);
+}
+
+#[test]
+fn run_does_not_end_a_fault() {
+    let mut pool = Watched::new();
+    for failed_checks in [0, 7, 14] {
+        pool.inspect(&[(FAILED_CHECKS, failed_checks)]);
+        pool.restart(0, "w2", "csi-node");
+    }
+
+    pool.is_planned = true;
+    for _ in 0..10 {
+        pool.inspect(&[(FAILED_CHECKS, 14)]);
+    }
+    pool.is_planned = false;
+    pool.inspect(&[(FAILED_CHECKS, 14)]);
+
+    assert!(pool.instability().is_some());
+    assert!(pool.fault(FaultKind::Restarts).is_some());
+}
+
+#[test]
+fn frequent_inspections_do_not_multiply_one_burst() {
+    let mut pool = Watched::new();
+    for round in 0..4 {
+        pool.inspect_after(8, &[(SYNCS, 5 * round)]);
+    }
+
     assert_eq!(pool.instability(), None);
 }
 
