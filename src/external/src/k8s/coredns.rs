@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{Api, Client, ResourceExt, api::ListParams};
 use pooldeck_model::cluster::upstream_dns::{ForwardingCounters, ForwardingSample};
 
-use super::pod_metrics;
+use super::{limits, pod_metrics};
 
 const NAMESPACE: &str = "kube-system";
 
@@ -30,6 +30,8 @@ pub(super) async fn sample(client: &Client) -> Option<ForwardingSample> {
     pods.retain(|pod| pod.metadata.deletion_timestamp.is_none());
     pods.sort_by_key(ResourceExt::name_any);
 
+    // A worker can answer with any amount of text.
+    let client = &limits::for_optional_lists(client.clone());
     let scrapes = pods.iter().take(MAX_PODS).map(async |pod| {
         let name = pod.name_any();
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());

@@ -22,6 +22,8 @@ const OUTAGE_AFTERMATH: SignedDuration = SignedDuration::from_secs(30);
 /// How long a kubelet may take to report that start, after it has reported a client's exit.
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(12);
 
+const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
 /// A node writes the status of its own pods.
 const MAX_PER_NODE: usize = 8;
 
@@ -110,9 +112,14 @@ pub(super) fn find(status: &mut ClusterStatus, pods: &BTreeMap<String, CachedPod
         }
     }
 
+    // A worker can give its pods any name, but cannot give its Node this label.
+    let is_control_plane = |name: &str| {
+        let node = status.nodes.get(name);
+        node.is_some_and(|node| node.labels.contains_key(CONTROL_PLANE_LABEL))
+    };
     let api_started = containers
         .iter()
-        .filter(|(.., container)| container.serves_api())
+        .filter(|(.., node, container)| container.serves_api() && is_control_plane(node))
         .filter_map(|(.., container)| container.running_since)
         .filter(|started| *started <= now + OUTAGE_AFTERMATH)
         .max();
@@ -186,6 +193,9 @@ mod tests {
 
     #[test]
     fn exit_counts_unless_a_reboot_an_outage_or_another_check_explains_it() {
+        let mut workers_pod = pod("kube-system", "etcd", 50, &Value::Null);
+        workers_pod.1.node = Some("worker".to_owned());
+
         for (namespace, name, reason, ran, api_age, counts) in [
             ("kube-system", "kube-scheduler", "Error", 35, 900, true),
             ("kube-system", "kube-scheduler", "Unknown", 35, 900, false),
@@ -200,10 +210,12 @@ mod tests {
             let pods = BTreeMap::from([
                 pod(namespace, name, 40, &exit),
                 pod("kube-system", "kube-apiserver", api_age, &Value::Null),
+                workers_pod.clone(),
             ]);
             let mut status = ClusterStatus::default();
             let node = NodeStatus {
                 ready: true,
+                labels: [(CONTROL_PLANE_LABEL.to_owned(), String::new())].into(),
                 ..NodeStatus::default()
             };
             status.nodes.insert("a".to_owned(), node);

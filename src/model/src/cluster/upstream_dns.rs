@@ -8,13 +8,16 @@ use std::{
     net::SocketAddr,
 };
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::text::metrics;
 
 /// The metrics are untrusted. A `forward` block has at most 15 upstreams.
 const MAX_UPSTREAMS: usize = 32;
+
+/// How long a pod's last counters stand for those that cannot be read.
+const MAX_AGE: SignedDuration = SignedDuration::from_mins(5);
 
 /// One reading of the metrics of a pool's CoreDNS pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +108,7 @@ pub struct ForwardingHistory {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PodHistory {
+    read_at: Timestamp,
     counters: ForwardingCounters,
     failed: BTreeSet<SocketAddr>,
 }
@@ -135,15 +139,19 @@ impl ForwardingHistory {
             return;
         }
 
-        self.pods.retain(|name, _| sample.pods.contains_key(name));
+        self.pods.retain(|name, pod| {
+            sample.pods.contains_key(name) && sample.at.duration_since(pod.read_at) < MAX_AGE
+        });
         for (name, counters) in &sample.pods {
             let Some(counters) = counters else { continue };
 
             // The counters are totals, so a pod's first sample shows nothing about the present.
             let pod = self.pods.entry(name.clone()).or_insert_with(|| PodHistory {
+                read_at: sample.at,
                 counters: counters.clone(),
                 failed: BTreeSet::new(),
             });
+            pod.read_at = sample.at;
             pod.update(counters);
 
             let answering = counters
@@ -184,7 +192,7 @@ mod tests {
         let counters = ForwardingCounters::parse("s01", &text, "forward . /etc/resolv.conf");
         let previous = history.sampled_at.unwrap_or_default();
         history.update(&ForwardingSample {
-            at: previous + jiff::SignedDuration::from_secs(15),
+            at: previous + SignedDuration::from_secs(15),
             pods: [("coredns-a".to_owned(), Some(counters))].into(),
         });
         history.failed_upstreams().next().is_some()
@@ -199,6 +207,19 @@ mod tests {
         assert!(sample(&mut history, 6, 160));
         assert!(sample(&mut history, 6, 190), "no query, but still down");
         assert!(!sample(&mut history, 6, 190));
+    }
+
+    #[test]
+    fn failure_is_forgotten_if_the_metrics_stay_unreadable() {
+        let mut history = ForwardingHistory::default();
+        sample(&mut history, 5, 100);
+        assert!(sample(&mut history, 6, 130));
+
+        history.update(&ForwardingSample {
+            at: history.sampled_at.unwrap() + MAX_AGE,
+            pods: [("coredns-a".to_owned(), None)].into(),
+        });
+        assert_eq!(history.failed_upstreams().count(), 0);
     }
 
     #[test]
