@@ -55,12 +55,22 @@ api_metrics() {
         grep -E '^(process_start_time_seconds |kubernetes_healthchecks_total.name="etcd",)' | tr '\n' ';'
 }
 
-inspect_api_server() { record "api/$1" api_is_ready "$1" && record "api-metrics/$1" api_metrics "$1"; }
+inspect_api_server() {
+    if record "api/$1" api_is_ready "$1"; then
+        record "api-metrics/$1" api_metrics "$1"
+    elif checks=$(failed_health_checks); then
+        say "api-unready/$1 ok $checks"
+    fi
+}
 
-# A complete handshake leaves no error in the kubelet's log.
+# A complete handshake leaves no error in the kubelet's log. One that waits for its serving certificate aborts the
+# handshake, although its port is open.
 silent_kubelets() {
     for kubelet in $POOLDECK_KUBELETS; do
-        timeout 3 openssl s_client -connect "$kubelet:10250" >/dev/null 2>&1 </dev/null || say "$kubelet" &
+        case $(timeout 3 openssl s_client -brief -state -connect "$kubelet:10250" 2>&1 </dev/null) in
+            *SSL_connect:*) ;;
+            *) say "$kubelet" ;;
+        esac &
     done
     wait
 }

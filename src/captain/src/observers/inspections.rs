@@ -131,8 +131,7 @@ fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: T
 
     let cluster = state.snapshot.observed.pools.get(&pool.name);
     let mut onsets = cluster.into_iter().flat_map(|cluster| &cluster.onsets);
-    let has_network_fault =
-        onsets.any(|onset| matches!(onset.kind, FaultKind::PodNetwork | FaultKind::KubeletPort));
+    let has_network_fault = onsets.any(|onset| onset.kind == FaultKind::PodNetwork);
     let mut disruptions = cluster.into_iter().flat_map(|cluster| &cluster.disruptions);
     let is_recovering = disruptions
         .any(|disruption| workload_outcome::has_recovered(&disruption.workload, inspection));

@@ -63,6 +63,9 @@ pub struct ControlPlaneStatus {
     pub etcd: Option<Result<EtcdStatus, String>>,
     /// The result of `/readyz` on each control plane.
     pub api_servers: BTreeMap<ServerName, Result<(), String>>,
+    /// Those that have answered it, but with a failed check.
+    #[serde(default)]
+    pub unready_api_servers: BTreeSet<ServerName>,
     /// Why the virtual IP or external load balancer does not lead to an API server.
     pub endpoint_error: Option<String>,
     /// `None` without Flannel's VXLAN interface.
@@ -144,9 +147,17 @@ impl ControlPlaneStatus {
             None
         };
 
+        let mut unready_api_servers = BTreeSet::new();
         let mut api_server_counters = BTreeMap::new();
         let mut etcd_counters = BTreeMap::new();
         for (name, member) in pool.with_role(Role::ControlPlane) {
+            if responses
+                .get(&format!("api-unready/{}", member.address))
+                .is_ok()
+            {
+                unready_api_servers.insert(name.clone());
+            }
+
             let metrics = |subject| responses.metrics(&format!("{subject}/{}", member.address));
             if let Some(counters) = ApiServerCounters::parse(&metrics("api-metrics")) {
                 api_server_counters.insert(name.clone(), counters);
@@ -167,6 +178,7 @@ impl ControlPlaneStatus {
             workloads: BTreeMap::new(),
             etcd: (!pool.external_etcd).then(|| responses.etcd()),
             api_servers: api_servers.collect(),
+            unready_api_servers,
             endpoint_error,
             overlay: responses.get("overlay").ok().and_then(OverlayStatus::parse),
         })
@@ -201,6 +213,7 @@ impl ControlPlaneStatus {
                 .with_role(Role::ControlPlane)
                 .map(|(name, _)| (name.clone(), Ok(())))
                 .collect(),
+            unready_api_servers: BTreeSet::new(),
             endpoint_error: None,
             overlay: None,
             silent_kubelets: BTreeSet::new(),

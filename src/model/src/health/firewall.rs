@@ -31,13 +31,22 @@ impl NodeCheck<'_> {
             && !self.health.observed.is_overloaded(self.name)
     }
 
-    /// Lists the TCP ports of this node that the inspecting control plane could not use.
+    /// Lists the TCP ports of this node that the inspecting control plane could not connect to.
     pub(super) fn closed_tcp_ports(&self) -> Vec<&'static str> {
         let mut ports = Vec::new();
-        if self.is_component_down("etcd") {
+
+        // A learner or a member without a leader is faulty too, but it has answered.
+        let member = self
+            .etcd()
+            .and_then(|etcd| etcd.member_on(self.health.pool, self.name));
+        if member.is_some_and(|member| member.status.is_err()) {
             ports.push("2379-2380");
         }
-        if self.is_component_down("kube-apiserver") {
+
+        let status = self.health.control_plane().ok();
+        let has_answered =
+            status.is_some_and(|status| status.unready_api_servers.contains(self.name));
+        if self.is_component_down("kube-apiserver") && !has_answered {
             ports.push("6443");
         }
         if self.is_kubelet_port_closed() {

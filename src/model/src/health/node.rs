@@ -72,9 +72,9 @@ impl NodeCheck<'_> {
             Self::overlay,
             Self::silent_peer,
             // A node that works otherwise.
-            Self::kubelet_port,
             Self::hardware,
             Self::gpus,
+            Self::kubelet_port,
         ];
         checks.iter().find_map(|check| check(self))
     }

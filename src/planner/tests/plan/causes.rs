@@ -250,6 +250,35 @@ fn stopped_containerd_does_not_hide_a_broken_kubelet_configuration() {
 }
 
 #[test]
+fn firewall_is_not_blamed_for_an_api_server_that_answers() {
+    for has_answered in [false, true] {
+        let mut fixture = fleet_of(["c1", "w2"].map(server)).pool("web", "c1", &["w2"]);
+        let pool = &fixture.fleet.pools["web"];
+
+        let mut inspection = Inspection::healthy(pool, now());
+        let status = Arc::make_mut(&mut inspection).result.as_mut().unwrap();
+        status
+            .api_servers
+            .insert(name("c1"), Err("failed".to_owned()));
+        status
+            .unready_api_servers
+            .extend(has_answered.then(|| name("c1")));
+        fixture.observed.pools.get_mut("web").unwrap().inspection = Some(inspection);
+
+        let status = fixture.observed.servers.get_mut("c1").unwrap();
+        status.evidence = Some(Arc::new(Evidence {
+            at: now(),
+            is_thorough: true,
+            ..Evidence::parse("firewall :INPUT DROP\nend", str::to_owned).unwrap()
+        }));
+
+        let health = PoolHealth::new(&fixture.fleet, &fixture.observed, pool, now());
+        let hint = health.node_fault(&name("c1")).unwrap().hint();
+        assert_eq!(hint.contains("TCP port 6443"), !has_answered, "{hint}");
+    }
+}
+
+#[test]
 fn closed_kubelet_port_offers_only_a_remedy_for_the_nodes_firewall() {
     for (manager, offers_command) in [("", false), ("firewall-manager ufw", true)] {
         let mut fixture = fleet_of(["c1", "w2"].map(server)).pool("web", "c1", &["w2"]);
