@@ -143,7 +143,7 @@ impl CaptainOptions {
         Self {
             source,
             holder: format!("{} on {host}", pooldeck_state::store::actor::login()),
-            networks: routed_networks(),
+            networks: [routed_networks(), local_addresses()].concat(),
             machine: (!machine.is_empty()).then_some(MachineId(machine)),
             cores: thread::available_parallelism().map_or(1, usize::from),
             host,
@@ -190,4 +190,48 @@ fn routed_networks() -> Vec<String> {
         (prefix != 0).then(|| format!("{}/{prefix}", std::net::Ipv4Addr::from(address)))
     });
     networks.collect()
+}
+
+/// Returns the host's own IPv4 addresses as /32 CIDRs. Empty without `/proc`.
+///
+/// A pool's CIDR may be part of a broader route, but must not contain the captain's address.
+fn local_addresses() -> Vec<String> {
+    parse_local_addresses(&std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default())
+}
+
+/// Parses the kernel's routing trie, in which the line of an address precedes those of its routes.
+fn parse_local_addresses(trie: &str) -> Vec<String> {
+    let mut addresses = Vec::new();
+    let mut leaf = "";
+    for line in trie.lines().map(str::trim) {
+        if let Some(address) = line.strip_prefix("|-- ") {
+            leaf = address;
+        } else if line == "/32 host LOCAL" && !leaf.starts_with("127.") {
+            addresses.push(format!("{leaf}/32"));
+        }
+    }
+
+    // The main and the local table can both list an address.
+    addresses.sort();
+    addresses.dedup();
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_local_leaves_of_the_trie_are_addresses() {
+        let trie = "Main:
+  +-- 0.0.0.0/0 3 0 5
+     |-- 10.240.0.0
+        /12 link UNICAST
+     |-- 10.244.3.5
+        /32 host LOCAL
+     |-- 127.0.0.1
+        /32 host LOCAL
+";
+        assert_eq!(parse_local_addresses(trie), ["10.244.3.5/32"]);
+    }
 }
