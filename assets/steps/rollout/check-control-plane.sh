@@ -91,7 +91,8 @@ require_space_for_etcd_copy() {
 # Prints the manifest that kubeadm would generate for etcd from the ClusterConfiguration $1. A dry run of
 # `kubeadm upgrade` omits it.
 generated_etcd_manifest() {
-    address=$(sed -n 's/^ *- --advertise-address=//p' "$MANIFESTS/kube-apiserver.yaml")
+    # kubeadm reads this annotation too, because `extraArgs` can override the flag.
+    address=$(sed -n 's/^.*kube-apiserver.advertise-address.endpoint: \(.*\):.*/\1/p' "$MANIFESTS/kube-apiserver.yaml")
     {
         say "$1" && say --- && say "$1" | grep '^apiVersion:'
         say "kind: InitConfiguration
@@ -131,11 +132,13 @@ require_no_manual_edits() {
 $(say "$generated" | tail -n 3)"
     # The output starts with the objects that kubeadm read, which include the running API server pod.
     generated=$(say "$generated" | sed -n "\\|\"$MANIFESTS/kube-apiserver.yaml\"|,\$p")
+    etcd_manifest=
+    has_external_etcd || etcd_manifest=$(generated_etcd_manifest "$configuration") ||
+        say "not comparing etcd.yaml with kubeadm-config, because kubeadm cannot generate it"
     edited=$(
         for component in $components; do edited_settings "$component" "$generated"; done
         # etcd reads the flags for its initial cluster only while it has no data.
-        ! generated=$(generated_etcd_manifest "$configuration") ||
-            edited_settings etcd "$generated" | grep -v -e --initial-cluster || :
+        [ -z "$etcd_manifest" ] || edited_settings etcd "$etcd_manifest" | grep -v -e --initial-cluster || :
     )
     rm -rf "$work"
     [ -n "$edited" ] || return 0

@@ -88,8 +88,10 @@ require_valid_etcd_flags() {
     [ -n "$flags" ] || return 0
     new_etcd >/dev/null 2>&1 || { say "cannot start the new etcd to check its flags" && return 0; }
 
-    # Only names are printed, because a value may be a secret.
-    rejected=$(say "$flags" | while IFS= read -r flag; do new_etcd "$flag" >/dev/null 2>&1 || say "${flag%%=*}"; done)
+    # Only names are printed, because a value may be a secret. A timeout says nothing about the flag.
+    rejected=$(say "$flags" | while IFS= read -r flag; do
+        new_etcd "$flag" >/dev/null 2>&1 || [ $? = 124 ] || say "${flag%%=*}"
+    done)
     [ -n "$rejected" ] || return 0
     hint="cancel the run, replace them in \`cluster_configuration\`, and run"
     hint="$hint \`pooldeck pool reconfigure $POOLDECK_POOL\`; in an adopted pool, edit the ConfigMap kubeadm-config"

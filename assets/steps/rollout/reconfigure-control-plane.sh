@@ -44,6 +44,7 @@ roll_back() {
     for component in etcd kube-apiserver kube-controller-manager kube-scheduler; do
         # External etcd has no manifest.
         [ -e "$previous/$component.yaml" ] || continue
+        [ "$component" != etcd ] || ! runs_new_etcd || continue
         # The kubelet ignores files whose names start with a dot.
         cp -p "$previous/$component.yaml" "$MANIFESTS/.restored" &&
             mv -f "$MANIFESTS/.restored" "$MANIFESTS/$component.yaml" ||
@@ -55,6 +56,12 @@ $cause" "free up disk space and resume the run, or copy the files from $previous
     await 300 local_control_plane_ready || cause=$(say "$cause"; say "still unhealthy: $reason")
     fail "the control plane failed with the new configuration; restored its previous manifests
 $cause" 'cancel the run, correct `cluster_configuration` and repeat the command'
+}
+
+# Whether etcd works with another image. It may have migrated its data, which the previous version cannot read.
+runs_new_etcd() {
+    ! grep -qxF -e "$(grep ' image: ' "$previous/etcd.yaml")" "$MANIFESTS/etcd.yaml" &&
+        etcd_healthy "$POOLDECK_NODE_IP"
 }
 
 # regenerate_certificate apiserver|etcd-server|etcd-peer.

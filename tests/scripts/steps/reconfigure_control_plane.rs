@@ -62,6 +62,28 @@ fn no_failed_call_loses_the_working_manifests() {
 }
 
 #[test]
+fn rollback_keeps_a_new_etcd_that_works() {
+    let mut host = host_with_flag("invalid", &["manifests"]);
+    host.fake(|call, _, root| {
+        if call.matches("kubeadm upgrade") {
+            let manifest = kubeadm::manifest("etcd", root)?.replace("3.6.8", "3.7.0");
+            root.write(&format!("{MANIFESTS}/etcd.yaml"), &manifest);
+        }
+        None
+    });
+
+    let outcome = host.execute(&reconfigure());
+
+    outcome.assert_stopped("restored its previous manifests");
+    assert!(api_server_starts(host.root()));
+    assert!(
+        kubeadm::manifest("etcd", host.root())
+            .unwrap()
+            .contains("3.7.0")
+    );
+}
+
+#[test]
 fn rolls_back_a_control_plane_with_external_etcd() {
     let mut host = host_with_flag("invalid", &["manifests"]);
     host.root().remove(&format!("{MANIFESTS}/etcd.yaml"));

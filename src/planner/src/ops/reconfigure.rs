@@ -20,6 +20,7 @@ use crate::{
     plan::{
         OnFailure, PlanContext, PlanError, StateChange, StepId,
         builder::{self, StepBuilder},
+        checks::etcd_upgrade::EtcdUpgrade,
         command::CommandLine,
         config::{
             config_patch, kubeadm,
@@ -102,7 +103,8 @@ impl Operation for Reconfigure {
             kubelet_configuration: wanted.kubelet_configuration.clone(),
             ..with_containerd_settings(old, wanted)
         };
-        let repos = ResolvedRepos::of(&new, &parse_version(&pool.version)?)?;
+        let version = parse_version(&pool.version)?;
+        let repos = ResolvedRepos::of(&new, &version)?;
         let target = Pool {
             security: security::resolve(&pool, &self.security, wanted)?,
             repos: new.clone(),
@@ -114,6 +116,13 @@ impl Operation for Reconfigure {
             suggest!("addon enable", "{} {}", pool.name, security::POLICY_ADDON)
         );
         security::require_network_policy(&target, hint)?;
+
+        // kubeadm replaces etcd's image together with the other manifests.
+        let etcd_upgrade = if EtcdUpgrade::pinned_tag(&pool) == EtcdUpgrade::pinned_tag(&target) {
+            None
+        } else {
+            Some(EtcdUpgrade::check(context, &target, &version)?)
+        };
 
         // Restarting containerd keeps pods running, but a restarted kubelet may reject them.
         let needs_drains = security::kubelet_overrides(&pool)
@@ -145,6 +154,9 @@ impl Operation for Reconfigure {
         ));
         security::describe(summary, context, &pool.security, &target);
         summary.cautions.extend(effects(&pool, &target, wanted));
+        if let Some(upgrade) = etcd_upgrade {
+            upgrade.describe(summary, &target);
+        }
         Ok(draft)
     }
 

@@ -417,3 +417,28 @@ fn etcd_cannot_skip_a_minor_version() {
     let error = error.unwrap_err().to_string();
     assert!(error.contains("from 3.5.30 to 3.7"), "{error}");
 }
+
+#[test]
+fn reconfiguration_of_the_etcd_image_is_checked_like_an_upgrade() {
+    let plan_with_tag = |tag: &str| {
+        let mut fixture = web_with_etcd("3.6.8");
+        let overrides = json!({"etcd": {"local": {"imageTag": tag}}});
+        configure(&mut fixture, &json!({"cluster_configuration": overrides}));
+        fixture.plan(&reconfigure().into())
+    };
+
+    let cautions = plan_with_tag("3.7.0-0")
+        .unwrap()
+        .summary
+        .cautions
+        .join("\n");
+    assert!(
+        cautions.contains("etcd changes from 3.6.8 to 3.7"),
+        "{cautions}"
+    );
+
+    for (tag, reason) in [("3.8.0-0", "cannot skip"), ("3.5.30-0", "cannot read")] {
+        let error = plan_with_tag(tag).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+}

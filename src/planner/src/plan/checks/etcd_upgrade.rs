@@ -26,10 +26,10 @@ pub(crate) struct EtcdUpgrade {
 }
 
 impl EtcdUpgrade {
-    /// Checks that etcd can follow an upgrade of the control planes to Kubernetes `target`.
+    /// Checks that etcd can follow when kubeadm applies the settings of `pool` for Kubernetes `target`.
     ///
     /// # Errors
-    /// If etcd would skip a minor version, or has a member that kubeadm would wait for in vain.
+    /// If etcd would skip a minor version or return to an older one, or has a member that kubeadm would wait for in vain.
     pub fn check(
         context: &PlanContext<'_>,
         pool: &Pool,
@@ -50,7 +50,7 @@ impl EtcdUpgrade {
             return reject(reason, status.quorum_hint(pool));
         }
 
-        let tag = pool.repos.cluster_configuration.0["etcd"]["local"]["imageTag"].as_str();
+        let tag = Self::pinned_tag(pool);
         let upgrade = Self {
             from: status.and_then(EtcdStatus::oldest_version).cloned(),
             to: match tag {
@@ -74,7 +74,21 @@ impl EtcdUpgrade {
             );
             return reject(reason, hint.into());
         }
+
+        if let (Some(from), Some(to)) = (&upgrade.from, &upgrade.to)
+            && to.minor < from.minor
+            && upgrade.is_pinned
+        {
+            let reason = format!("etcd {} cannot read the data of {from}", minor(to));
+            let hint = "correct `etcd.local.imageTag` in `cluster_configuration`";
+            return reject(reason, hint.into());
+        }
         Ok(upgrade)
+    }
+
+    /// Returns the tag of etcd's image, if the pool's settings have one.
+    pub fn pinned_tag(pool: &Pool) -> Option<&str> {
+        pool.repos.cluster_configuration.0["etcd"]["local"]["imageTag"].as_str()
     }
 
     /// Says whether etcd's version changes, and what a restore can undo afterwards.
