@@ -6,7 +6,7 @@ use pooldeck_model::{
     Bytes, ClusterStatus, NodeStatus,
     cluster::scheduling::{AffinityTerm, PodTemplate, Selector, SpreadConstraint, Taint},
 };
-use pooldeck_planner::plan::scheduler::{Cluster, NodeFate};
+use pooldeck_planner::plan::kube_scheduler::{Cluster, NodeFate};
 use pooldeck_sim::prng::Prng;
 
 use crate::plan::fixtures::{deployment, resources};

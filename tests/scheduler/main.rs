@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use pooldeck_external::k8s::snapshot::from_objects;
-use pooldeck_planner::plan::scheduler::{Cluster, NodeFate, Reason};
+use pooldeck_planner::plan::kube_scheduler::{Cluster, NodeFate, Reason};
 use serde::Deserialize;
 use serde_json::Value;
 

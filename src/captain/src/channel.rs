@@ -8,7 +8,7 @@ use pooldeck_model::{
     suggest,
 };
 use pooldeck_planner::plan::StepId;
-use pooldeck_state::run::{EventKind, Job};
+use pooldeck_state::run::{EventKind, ReadyStep};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{leadership::fence::FenceOutcome, observers::prober::ProbeResult};
@@ -31,7 +31,7 @@ pub enum CaptainInput {
     /// A step task has exited.
     TaskExited {
         run: RunId,
-        job: Job,
+        job: ReadyStep,
     },
     /// One line of a step's output.
     Line {

@@ -42,14 +42,11 @@ use tokio::{
 use crate::{
     ExitReason, activity_log,
     cache_writer::CacheWriter,
+    captain_state::{CaptainState, FenceFailure},
     channel::CaptainInput,
-    commands::{CommandQueue, Handler},
+    command_queue::{CommandQueue, Handler},
     housekeeping::{audit_export::AuditExport, expiry, retention, state_backup::StateUploads},
-    leadership::{
-        fence::{self, FenceOutcome},
-        lifecycle::{self, ShutdownSignals},
-        standby,
-    },
+    leadership::{fence, fence::FenceOutcome, lifecycle, lifecycle::ShutdownSignals, standby},
     observers::{
         cluster_watch::ClusterWatches,
         diagnoses::Diagnoses,
@@ -60,12 +57,12 @@ use crate::{
         package_checks::PackageChecks,
         partition::detect_partition,
         prober::{ProbeResult, Prober, merge_overloaded_sample, merge_probe},
-        stored_data,
-        usage_recorder::{self, UsageRecorder},
+        stored_data, usage_recorder,
+        usage_recorder::UsageRecorder,
     },
     options::{CaptainOptions, InventoryProvider},
     reconcilers::{
-        automation, backup_schedule::BackupSchedule, power::PowerControl, reconcile,
+        automatic_actions, backup_schedule::BackupSchedule, power::PowerControl, reconcile,
         revocations::Revocations, serving_certificates::ServingCertificates, vms::VmControl,
     },
     runs::{
@@ -73,7 +70,6 @@ use crate::{
         workload_outcome,
     },
     services::{automation::Scanner, notifications::Notifier, timeline::Recorder},
-    state::{CaptainState, FenceFailure},
 };
 
 /// The lease expires after 10 seconds.
@@ -443,9 +439,9 @@ impl Captain {
 
         // Only the latest run of a pool gets a result, so this precedes the start of another.
         workload_outcome::record(&mut self.state, now)?;
-        automation::close_windows(&mut self.state, now)?;
+        automatic_actions::close_windows(&mut self.state, now)?;
         paused_runs::tick(&mut self.state, now)?;
-        automation::submit_due(&mut self.scanner, &mut self.state, now)?;
+        automatic_actions::submit_due(&mut self.scanner, &mut self.state, now)?;
         if !self.is_held(JobKind::NewRun) {
             reconcile::start_next_run(&mut self.state, now)?;
         }

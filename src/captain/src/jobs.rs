@@ -60,7 +60,7 @@ pub struct Jobs(BTreeMap<JobKind, Arc<Semaphore>>);
 
 /// A running job. Dropping it aborts the job.
 #[derive(Debug)]
-pub struct Job<T>(AbortOnDropHandle<Result<T, Diagnostic>>);
+pub struct JobHandle<T>(AbortOnDropHandle<Result<T, Diagnostic>>);
 
 impl Default for Jobs {
     fn default() -> Self {
@@ -87,7 +87,7 @@ impl Jobs {
         conditions: &Conditions<'_>,
         kind: JobKind,
         work: impl Future<Output = Result<T, Diagnostic>> + Send + 'static,
-    ) -> Option<Job<T>> {
+    ) -> Option<JobHandle<T>> {
         if conditions.hold(kind).is_some() {
             return None;
         }
@@ -111,11 +111,11 @@ impl Jobs {
             result
         };
         let task = tokio::spawn(supervised.instrument(error_span!("job", %kind)));
-        Some(Job(AbortOnDropHandle::new(task)))
+        Some(JobHandle(AbortOnDropHandle::new(task)))
     }
 }
 
-impl<T> Job<T> {
+impl<T> JobHandle<T> {
     /// Takes the job out of `slot` once it has finished, and returns its result. A panic is an error.
     pub fn take(slot: &mut Option<Self>) -> Option<Result<T, Diagnostic>> {
         slot.take_if(|job| job.0.is_finished())?.result()
@@ -217,7 +217,7 @@ mod tests {
         let (jobs, kind) = (Jobs::default(), JobKind::LogCollection);
         let snapshot = Snapshot::empty(&MemoryStore::new().unwrap());
         let conditions = Conditions::of(&snapshot);
-        let mut running: BTreeMap<_, Job<()>> = BTreeMap::from([
+        let mut running: BTreeMap<_, JobHandle<()>> = BTreeMap::from([
             (
                 0,
                 jobs.start(&conditions, kind, async { panic!("bug") })
@@ -231,7 +231,7 @@ mod tests {
         ]);
         assert!(jobs.start(&conditions, kind, async { Ok(()) }).is_none());
         tokio::time::sleep(limits(kind).timeout * 2).await;
-        let results = Job::take_all(&mut running).into_iter();
+        let results = JobHandle::take_all(&mut running).into_iter();
         let kinds: Vec<_> = results
             .map(|(_, result)| result.unwrap_err().kind)
             .collect();

@@ -13,12 +13,12 @@
 //! - [`captain()`] is the entry point. It acquires the lease and runs one event loop per epoch.
 //! - [`CaptainOptions`] has the settings, the clock and the connectors that the simulator replaces.
 //! - `Captain`, in `event_loop.rs`, owns all mutable state and handles one input at a time.
-//! - [`state::CaptainState`] is its copy of the store, through which it commits.
-//! - `CommandQueue`, in `commands.rs`, takes each command from the queue to its result.
+//! - [`captain_state::CaptainState`] is its copy of the store, through which it commits.
+//! - `CommandQueue`, in `command_queue.rs`, takes each command from the queue to its result.
 //! - `Engine` and `StepTask`, in `runs/`, schedule the steps of runs and execute them.
 //!
 //! The event loop never waits for a server. Such work runs in tasks that own their data. A task
-//! either sends a `CaptainInput` (`channel.rs`), or is a `Job` that its owner polls (`jobs.rs`).
+//! either sends a `CaptainInput` (`channel.rs`), or is a job whose `JobHandle` its owner polls (`jobs.rs`).
 //!
 //! # Folders
 //!
@@ -37,19 +37,20 @@
 //!
 //! 1. `Captain::tick` refreshes the state, and `CommandQueue::tick` finds the new command.
 //! 2. The command waits while its servers are probed and its control planes are inspected.
-//! 3. [`state::CaptainState::admit`] plans again with those observations. One commit then creates
+//! 3. [`captain_state::CaptainState::admit`] plans again with those observations. One commit then creates
 //!    the run, reserves its servers and stores the command's result.
 //! 4. `Engine::start_ready` spawns a `StepTask` for each step that is ready.
 //! 5. The task runs the step's check, sends `Started` to the event loop, and waits until that is
 //!    durable. It then applies the step, checks again and sends the outcome.
-//! 6. [`state::CaptainState::record`] commits each event together with its effects. The commit that
+//! 6. [`captain_state::CaptainState::record`] commits each event together with its effects. The commit that
 //!    ends the run also releases its remaining servers.
 
 mod activity_log;
 mod allocator;
 mod cache_writer;
+pub mod captain_state;
 mod channel;
-mod commands;
+mod command_queue;
 mod event_loop;
 mod housekeeping;
 mod jobs;
@@ -60,7 +61,6 @@ mod pool_script;
 mod reconcilers;
 mod runs;
 pub mod services;
-pub mod state;
 
 use std::{ops::ControlFlow, sync::Arc};
 

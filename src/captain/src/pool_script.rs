@@ -8,7 +8,7 @@ use pooldeck_model::{Diagnostic, ErrorKind, Pool, Role, RunId, ScriptVerb};
 use pooldeck_planner::plan::RunsOn;
 use secrecy::SecretString;
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// Returns a job that calls the script's `fetch` on each control plane in turn, until one succeeds, and
 /// returns its output. It omits those that are disabled, unreachable or in maintenance, and fails with

@@ -16,7 +16,7 @@ use pooldeck_planner::{
     plan::{
         Confirmation, PlanContext, format,
         pods::PodCapacity,
-        sizing::forecast::{self, Forecast},
+        sizing::forecast::{self, CapacityForecast},
     },
 };
 use pooldeck_state::store::command::CommandKind;
@@ -205,12 +205,12 @@ pub(super) fn preview(
         site: context.site,
         simulates_drains: true,
     };
-    let forecast = Forecast::new(&planning);
+    let forecast = CapacityForecast::new(&planning);
     let unchanged = PlanContext {
         fleet: &snapshot.fleet,
         ..planning
     };
-    let baseline = Forecast::new(&unchanged);
+    let baseline = CapacityForecast::new(&unchanged);
 
     let mut effective_from = BTreeSet::new();
     for (name, schedule) in &update.schedules {
@@ -246,7 +246,7 @@ pub(super) fn preview(
 
 /// Describes the first period of `schedule`, which begins at `start`.
 fn describe(
-    forecast: &Forecast<'_>,
+    forecast: &CapacityForecast<'_>,
     pool: &Pool,
     schedule: &Schedule,
     start: Timestamp,
@@ -299,8 +299,8 @@ fn describe(
 /// Describes the first shortfall of each pool in the weeks from `starts`. A shortfall that the change to
 /// `pool` causes or worsens takes precedence over one that `baseline` has too.
 fn overbooking_warnings(
-    forecast: &Forecast<'_>,
-    baseline: &Forecast<'_>,
+    forecast: &CapacityForecast<'_>,
+    baseline: &CapacityForecast<'_>,
     pool: &Pool,
     starts: &BTreeSet<Timestamp>,
 ) -> Vec<String> {

@@ -10,7 +10,7 @@ use pooldeck_state::store::Revision;
 use super::{
     BackupFile, Evidence, SavedConfiguration,
     evidence::{ClaimedHost, FetchedBackup},
-    pool_state::PoolState,
+    saved_pool::SavedPool,
 };
 
 impl Evidence {
@@ -23,7 +23,7 @@ impl Evidence {
     }
 
     /// Discards everything that an impostor reported, so that it counts as unreachable.
-    fn ignore_impostors(&mut self, states: &[PoolState]) {
+    fn ignore_impostors(&mut self, states: &[SavedPool]) {
         let impostors: Vec<_> = self
             .claimed()
             .filter(|host| self.is_impostor(host, states))
@@ -41,7 +41,7 @@ impl Evidence {
     }
 
     /// Makes `states` the only backups, and rejects the plain backup of any other pool.
-    fn replace_backups(&mut self, states: &[PoolState], revision: Revision) {
+    fn replace_backups(&mut self, states: &[SavedPool], revision: Revision) {
         // A pool without a backup of its own takes the rest of the file from another pool's.
         let Some(fallback) = self.backups.values().next() else {
             return;
@@ -72,7 +72,7 @@ impl Evidence {
 
     /// Returns whether `host` claims to be a control plane that neither the pool's state nor the cluster
     /// on a known control plane has. The latter confirms one that joined after the last backup.
-    fn is_impostor(&self, host: &ClaimedHost<'_>, states: &[PoolState]) -> bool {
+    fn is_impostor(&self, host: &ClaimedHost<'_>, states: &[SavedPool]) -> bool {
         if !host.is_control_plane() {
             return false;
         }
@@ -105,7 +105,7 @@ impl Evidence {
     }
 }
 
-fn is_known_control_plane(state: &PoolState, name: &ServerName) -> bool {
+fn is_known_control_plane(state: &SavedPool, name: &ServerName) -> bool {
     let member = state.pool.members.get(name);
     member.is_some_and(|member| member.role == Role::ControlPlane)
 }

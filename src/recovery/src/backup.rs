@@ -21,7 +21,7 @@ use secrecy::SecretString;
 
 use super::{
     Configuration, RecoveryKey, SavedConfiguration,
-    pool_state::{BackupFile, PoolState},
+    saved_pool::{BackupFile, SavedPool},
 };
 
 /// Number of members that hold each pool's backup. One may be lost together with the captain's host.
@@ -51,7 +51,7 @@ pub struct StateBackup {
 struct Attempt {
     at: Timestamp,
     revision: Revision,
-    state: PoolState,
+    state: SavedPool,
     configuration: Option<Arc<Configuration>>,
     key_fingerprint: Option<String>,
     /// Servers whose upload has not ended.
@@ -125,7 +125,7 @@ impl Attempt {
                 revision: self.revision,
                 at: self.at,
                 configuration: configuration.clone(),
-                pools: Some(PoolState::all(snapshot).collect()),
+                pools: Some(SavedPool::all(snapshot).collect()),
             };
             let text = saved
                 .encrypt(snapshot, key)
@@ -237,7 +237,7 @@ impl StateBackup {
         let configuration = key.is_some().then(|| Arc::new(Configuration::of(snapshot)));
 
         let mut uploads = Vec::new();
-        for state in PoolState::all(snapshot) {
+        for state in SavedPool::all(snapshot) {
             let last = self.attempts.get_mut(&state.name);
             let servers = holders(snapshot, &state, last.as_deref(), now);
             if servers.is_empty() {
@@ -319,7 +319,7 @@ struct Candidate<'a> {
 /// outlasts the loss of every control plane. Prefers the current holders, to leave few old copies.
 fn holders<'a>(
     snapshot: &'a Snapshot,
-    state: &PoolState,
+    state: &SavedPool,
     last: Option<&Attempt>,
     now: Timestamp,
 ) -> Vec<&'a Server> {

@@ -39,7 +39,7 @@ use pooldeck_model::{
 use pooldeck_state::store::{Revision, record::ServerRecord, snapshot::Snapshot};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{Evidence, RecoveryKey, pool_state::PoolState};
+use super::{Evidence, RecoveryKey, saved_pool::SavedPool};
 
 /// The records that no server or cluster can report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ pub struct SavedConfiguration {
     /// The state of every pool, which only the captain can have written. `None` in a backup from before
     /// store format 17.
     #[serde(default)]
-    pub pools: Option<Vec<PoolState>>,
+    pub pools: Option<Vec<SavedPool>>,
 }
 
 impl Configuration {

@@ -100,13 +100,13 @@ pub(super) struct ClaimedHost<'a> {
 pub struct ClusterDescription {
     /// A UID that is stable for the cluster's lifetime.
     pub uid: String,
-    pub settings: PoolSettings,
+    pub settings: ClusterSettings,
     pub nodes: Vec<NodeDescription>,
 }
 
 /// The pool settings that can also be read from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PoolSettings {
+pub struct ClusterSettings {
     /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
     pub pod_cidr: Ipv4Net,
@@ -379,7 +379,7 @@ impl ClusterDescription {
 
         Ok(Self {
             uid: lines.require(&["cluster"])?.to_owned(),
-            settings: PoolSettings {
+            settings: ClusterSettings {
                 version: lines.require(&["config", "kubernetesVersion"])?.to_owned(),
                 pod_cidr: lines.cidr("podSubnet")?,
                 service_cidr: lines.cidr("serviceSubnet")?,

@@ -17,16 +17,16 @@ mod configuration;
 mod evidence;
 mod key;
 mod persist;
-mod pool_state;
 mod rebuild;
+mod saved_pool;
 
 pub use self::{
     configuration::{Configuration, SavedConfiguration},
-    evidence::{ClusterDescription, Evidence, FetchedBackup, HostHistory, PoolSettings},
+    evidence::{ClusterDescription, ClusterSettings, Evidence, FetchedBackup, HostHistory},
     key::RecoveryKey,
     persist::{require_empty, write},
-    pool_state::BackupFile,
     rebuild::{Conflict, EvidenceSource, RecoveredPool, Recovery, rebuild},
+    saved_pool::BackupFile,
 };
 
 #[cfg(test)]

@@ -28,9 +28,9 @@ use serde::Serialize;
 use super::{
     SavedConfiguration,
     evidence::{
-        ClaimedHost, ClusterDescription, Evidence, HostEvidence, NodeDescription, PoolSettings,
+        ClaimedHost, ClusterDescription, ClusterSettings, Evidence, HostEvidence, NodeDescription,
     },
-    pool_state::BackupPool,
+    saved_pool::BackupPool,
 };
 
 /// A step this recent suggests that the previous captain is still running.
@@ -454,7 +454,7 @@ impl<'a> PoolEvidence<'a> {
     fn add_pool(
         &self,
         source: EvidenceSource,
-        settings: &PoolSettings,
+        settings: &ClusterSettings,
         members: Members,
         recovery: &mut Recovery,
     ) -> Result<(), String> {
@@ -524,7 +524,7 @@ impl<'a> PoolEvidence<'a> {
     /// Returns whether the settings or any claim mark the pool as adopted.
     ///
     /// A forged claim can only turn this on, which makes recovery and automation more cautious.
-    fn is_adopted(&self, settings: &PoolSettings) -> bool {
+    fn is_adopted(&self, settings: &ClusterSettings) -> bool {
         settings.adopted || self.claimed.iter().any(|host| host.claim.is_adopted())
     }
 

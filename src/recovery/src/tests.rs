@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use super::{
     evidence::{HostEvidence, NodeDescription, select_fleet},
-    pool_state::{BackupPool, PoolState},
+    saved_pool::{BackupPool, SavedPool},
     *,
 };
 
@@ -138,8 +138,8 @@ fn host_evidence(n: usize, item: &HostSpec) -> HostEvidence {
     }
 }
 
-fn settings(version: &str, pod_cidr: Ipv4Net) -> PoolSettings {
-    PoolSettings {
+fn settings(version: &str, pod_cidr: Ipv4Net) -> ClusterSettings {
+    ClusterSettings {
         version: version.to_owned(),
         pod_cidr,
         service_cidr: "10.200.0.0/16".parse().unwrap(),
@@ -242,7 +242,7 @@ fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> 
             last_event_at: None,
             configuration: None,
             undecrypted: None,
-            state: PoolState {
+            state: SavedPool {
                 name: pool_name.clone(),
                 generation: 0,
                 pool,

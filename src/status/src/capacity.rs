@@ -6,7 +6,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use pooldeck_model::{Capacity, Pool, PoolName, pool::schedule::Schedule};
 use pooldeck_planner::plan::{
     PlanContext, Site,
-    sizing::forecast::{self, Forecast, Prediction},
+    sizing::forecast::{self, CapacityForecast, FleetPrediction},
 };
 use pooldeck_state::store::snapshot::Snapshot;
 use schemars::JsonSchema;
@@ -32,7 +32,7 @@ pub struct Period {
 }
 
 impl Period {
-    fn new(time: Range<Timestamp>, prediction: Prediction) -> Self {
+    fn new(time: Range<Timestamp>, prediction: FleetPrediction) -> Self {
         let mut pools = BTreeMap::new();
         for (name, pool) in prediction.pools {
             let size = PoolSize {
@@ -91,7 +91,7 @@ impl CapacityWeek {
             simulates_drains: true,
         };
         let week = now..now + forecast::WEEK;
-        let periods: Vec<_> = Forecast::new(&context)
+        let periods: Vec<_> = CapacityForecast::new(&context)
             .periods(week.clone())
             .into_iter()
             .map(|(time, prediction)| Period::new(time, prediction))

@@ -8,7 +8,7 @@ use pooldeck_planner::{
     ops::Plan,
     plan::{
         PlanContext, Site,
-        pods::{Eviction, scale_down_blocker},
+        pods::{PodRequirement, scale_down_blocker},
         script::{RunEnv, script},
     },
     steps::Action,
@@ -82,7 +82,7 @@ fn autoscaling_blocker(fixture: &TestFleet) -> Option<String> {
         simulates_drains: true,
     };
     let pool = &fixture.fleet.pools["web"];
-    scale_down_blocker(&context, pool, &name("s03"), Eviction::MustReschedule)
+    scale_down_blocker(&context, pool, &name("s03"), PodRequirement::MustReschedule)
 }
 
 #[test]

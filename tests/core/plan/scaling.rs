@@ -6,7 +6,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::plan::{
     PlanContext, Site,
-    pods::{Eviction, PendingCauses, scale_down_blocker, scale_up},
+    pods::{PendingCauses, PodRequirement, scale_down_blocker, scale_up},
 };
 use serde_json::{Value, json};
 
@@ -208,7 +208,7 @@ fn scale_down_follows_cluster_autoscaler_conventions() {
                 context,
                 pool,
                 &"a".parse().unwrap(),
-                Eviction::MustReschedule,
+                PodRequirement::MustReschedule,
             )
         });
         assert_eq!(found.as_deref(), expected);

@@ -9,7 +9,7 @@ use pooldeck_planner::{
     plan::{Action, MemberChange, StepId},
 };
 use pooldeck_state::run::{
-    Departure, Event, EventKind, Job, RollbackCause, Run, RunRecord, StepState,
+    Departure, Event, EventKind, ReadyStep, RollbackCause, Run, RunRecord, StepState,
 };
 
 use crate::plan::fixtures::now;
@@ -119,7 +119,7 @@ impl RunDriver {
                 _ => (),
             }
         }
-        for Job {
+        for ReadyStep {
             step,
             verb,
             attempt,

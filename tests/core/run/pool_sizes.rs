@@ -18,7 +18,7 @@ use pooldeck_model::{
 };
 use pooldeck_planner::{
     ops::{self, Replace, Request, Resize},
-    plan::{PlanContext, lint::lint, sizing::forecast::Forecast},
+    plan::{PlanContext, lint::lint, sizing::forecast::CapacityForecast},
 };
 use pooldeck_state::{
     run::{EventKind, RollbackCause},
@@ -162,7 +162,7 @@ impl World {
         self.state.fleet.pools.values()
     }
 
-    fn forecast(&self) -> Forecast<'_> {
+    fn forecast(&self) -> CapacityForecast<'_> {
         let context = PlanContext {
             fleet: &self.state.fleet,
             observed: &self.state.observed,
@@ -170,7 +170,7 @@ impl World {
             now: self.now,
             simulates_drains: true,
         };
-        Forecast::new(&context)
+        CapacityForecast::new(&context)
     }
 
     /// Makes all observations current.

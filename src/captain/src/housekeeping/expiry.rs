@@ -10,7 +10,7 @@ use pooldeck_state::store::{
     record::{ServerRecord, key},
 };
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// How long a result stays in the store for the client to read.
 const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);

@@ -19,7 +19,7 @@ use pooldeck_state::{
     },
 };
 
-use crate::{options::Retention, state::CaptainState};
+use crate::{captain_state::CaptainState, options::Retention};
 
 /// What each step adds to [`Retention::journal`]: enough for about 20 attempts.
 const JOURNAL_BYTES_PER_STEP: usize = 8 * 1024;

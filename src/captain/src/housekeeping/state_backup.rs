@@ -8,13 +8,13 @@ use pooldeck_model::{PoolName, ServerName};
 use pooldeck_recovery::backup::StateBackup;
 use pooldeck_state::rules::hold::JobKind;
 
-use crate::{jobs::Job, options::CaptainOptions, state::CaptainState};
+use crate::{captain_state::CaptainState, jobs::JobHandle, options::CaptainOptions};
 
 /// The schedule of the state backups, and the uploads in progress.
 #[derive(Default)]
 pub struct StateUploads {
     pub schedule: StateBackup,
-    jobs: BTreeMap<(PoolName, ServerName), Job<Result<(), String>>>,
+    jobs: BTreeMap<(PoolName, ServerName), JobHandle<Result<(), String>>>,
 }
 
 impl StateUploads {
@@ -27,7 +27,7 @@ impl StateUploads {
         now: Timestamp,
     ) {
         let snapshot = &state.snapshot;
-        for ((pool, server), result) in Job::take_all(&mut self.jobs) {
+        for ((pool, server), result) in JobHandle::take_all(&mut self.jobs) {
             let result = result.unwrap_or_else(|error| Err(error.summary()));
             self.schedule.finish(snapshot, &pool, server, result, now);
         }

@@ -20,7 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{channel::CaptainInput, options::CaptainOptions, state::CaptainState};
+use crate::{captain_state::CaptainState, channel::CaptainInput, options::CaptainOptions};
 
 /// Retry interval for a server that an open run needs.
 const RUN_RETRY_INTERVAL: Duration = Duration::from_secs(3);

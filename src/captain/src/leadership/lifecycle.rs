@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{options::CaptainOptions, state::CaptainState};
+use crate::{captain_state::CaptainState, options::CaptainOptions};
 
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -30,8 +30,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
+    captain_state::CaptainState,
     options::{CaptainOptions, InventoryProvider},
-    state::CaptainState,
 };
 
 /// Long enough that fail2ban, with its default settings, does not ban a standby with a wrong key.

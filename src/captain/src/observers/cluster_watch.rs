@@ -30,7 +30,7 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use crate::{activity_log, channel::CaptainInput, state::CaptainState};
+use crate::{activity_log, captain_state::CaptainState, channel::CaptainInput};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 /// The delay after a cluster has exceeded a limit. Each attempt lists the whole cluster again.

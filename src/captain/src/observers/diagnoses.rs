@@ -23,9 +23,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     cache_writer::CacheWriter,
+    captain_state::CaptainState,
     channel::CaptainInput,
     services::logs::{KnownSecrets, Redactor},
-    state::CaptainState,
 };
 
 const MAX_CONCURRENT: usize = 8;

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::object_inspection::ObjectInspection;
-use crate::{channel::CaptainInput, runs::workload_outcome, state::CaptainState};
+use crate::{captain_state::CaptainState, channel::CaptainInput, runs::workload_outcome};
 
 /// Time between inspections while something is down. It is short enough to observe the end of a
 /// failover before that would be reported as a fault.

@@ -26,9 +26,9 @@ use pooldeck_state::store::{
 use tokio::sync::mpsc;
 
 use crate::{
+    captain_state::CaptainState,
     channel::CaptainInput,
     options::{CaptainOptions, InventoryProvider},
-    state::CaptainState,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

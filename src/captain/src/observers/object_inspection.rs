@@ -19,7 +19,7 @@ use pooldeck_model::{
 use pooldeck_planner::plan::RunsOn;
 use tokio::time::timeout;
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// The name of the session, which is no step.
 const SESSION: &str = "inspect-objects";

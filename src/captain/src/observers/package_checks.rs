@@ -13,7 +13,7 @@ use pooldeck_planner::plan::{RunsOn, script::env};
 use pooldeck_state::{rules::hold::JobKind, store::StoreError};
 use semver::Version;
 
-use crate::{cache_writer::CacheWriter, jobs::Job, state::CaptainState};
+use crate::{cache_writer::CacheWriter, captain_state::CaptainState, jobs::JobHandle};
 
 /// Time between two checks of a server. Each can download its distribution's package lists.
 const INTERVAL: SignedDuration = SignedDuration::from_hours(12);
@@ -27,7 +27,7 @@ const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 /// Tracks running package checks and those that an operator has requested.
 #[derive(Default)]
 pub struct PackageChecks {
-    jobs: BTreeMap<ServerName, Job<PackageReport>>,
+    jobs: BTreeMap<ServerName, JobHandle<PackageReport>>,
     /// The time of each request. A check that started before it does not satisfy the request.
     requested: BTreeMap<ServerName, Timestamp>,
 }
@@ -66,7 +66,7 @@ impl PackageChecks {
         cache: &mut CacheWriter,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        for (name, result) in Job::take_all(&mut self.jobs) {
+        for (name, result) in JobHandle::take_all(&mut self.jobs) {
             let report =
                 result.unwrap_or_else(|error| PackageReport::failed(now, &error.summary()));
             // A request that is dated in the future means that the clock went backwards.

@@ -39,9 +39,9 @@ use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::overload::{self, SLOW_PROBE};
 use crate::{
+    captain_state::CaptainState,
     channel::CaptainInput,
     options::{CaptainOptions, Clock},
-    state::CaptainState,
 };
 
 /// The transport limits concurrent logins separately.

@@ -10,7 +10,7 @@ use pooldeck_planner::plan::checks::preflight;
 use tokio::time::{Instant, timeout_at};
 
 use super::{package_checks::read_report, prober::is_unused};
-use crate::{cache_writer::CacheWriter, state::CaptainState};
+use crate::{cache_writer::CacheWriter, captain_state::CaptainState};
 
 const CONCURRENT_SERVERS: usize = 32;
 /// On the RHEL family, a check downloads two packages.

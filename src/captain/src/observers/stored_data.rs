@@ -7,7 +7,7 @@ use pooldeck_state::store::{
     record::{ServerRecord, key},
 };
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// Keeps the commit small when every record changes, as after a store upgrade.
 const MAX_WRITES: usize = 50;

@@ -14,7 +14,7 @@ use pooldeck_state::{
 };
 use pooldeck_status::PoolResources;
 
-use crate::{cache_writer::CacheWriter, state::CaptainState};
+use crate::{cache_writer::CacheWriter, captain_state::CaptainState};
 
 /// How often pool and fleet totals are sampled. Servers are sampled on every probe.
 const TOTALS_INTERVAL: SignedDuration = SignedDuration::from_secs(5);

@@ -22,7 +22,7 @@ use pooldeck_planner::plan::{self, RunsOn};
 use pooldeck_state::rules::hold::JobKind;
 use tokio::time::timeout;
 
-use crate::{jobs::Job, state::CaptainState};
+use crate::{captain_state::CaptainState, jobs::JobHandle};
 
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 /// How often the destination is listed to see that the last backup is still there.
@@ -67,14 +67,14 @@ pub struct BackupSchedule {
     pub status: BTreeMap<PoolName, ScheduleStatus>,
     /// The latest restore test that could not read its backup, also for pools without a schedule.
     pub rejected_tests: BTreeMap<PoolName, RejectedRestoreTest>,
-    running: BTreeMap<PoolName, (BackupTarget, Option<Job<Outcome>>)>,
+    running: BTreeMap<PoolName, (BackupTarget, Option<JobHandle<Outcome>>)>,
     checks: BTreeMap<PoolName, LossCheck>,
 }
 
 /// The latest search for a pool's last backup at its destination.
 struct LossCheck {
     started: Timestamp,
-    job: Option<Job<Option<Diagnostic>>>,
+    job: Option<JobHandle<Option<Diagnostic>>>,
 }
 
 impl BackupSchedule {
@@ -234,7 +234,7 @@ impl BackupSchedule {
         for (pool, status) in &mut self.status {
             if let Some(check) = self.checks.get_mut(pool) {
                 // A failed listing proves nothing. The next backup reports a lasting failure.
-                if let Some(Ok(loss)) = Job::take(&mut check.job) {
+                if let Some(Ok(loss)) = JobHandle::take(&mut check.job) {
                     status.loss = loss;
                 }
                 if check.job.is_some() || !has_passed(check.started, CHECK_INTERVAL, now) {
@@ -265,7 +265,7 @@ impl BackupSchedule {
     fn collect(&mut self, now: Timestamp) -> Vec<PoolName> {
         let mut backed_up = Vec::new();
         self.running.retain(|pool, (target, job)| {
-            let Some(result) = Job::take(job) else {
+            let Some(result) = JobHandle::take(job) else {
                 return true;
             };
             let outcome = result.unwrap_or_else(Outcome::failed);

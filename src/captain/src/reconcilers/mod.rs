@@ -1,6 +1,6 @@
 //! Background work that brings servers and clusters to their desired state.
 
-pub(crate) mod automation;
+pub(crate) mod automatic_actions;
 pub(crate) mod backup_schedule;
 pub(crate) mod power;
 pub(crate) mod reconcile;

@@ -29,7 +29,7 @@ use pooldeck_state::{
     },
 };
 
-use crate::{cache_writer::CacheWriter, jobs::Job, state::CaptainState};
+use crate::{cache_writer::CacheWriter, captain_state::CaptainState, jobs::JobHandle};
 
 /// For NotReady pool members, which may need fencing.
 const NOT_READY_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
@@ -42,7 +42,7 @@ const MAX_ROUTINE_TASKS: usize = 16;
 struct Task {
     bmc: Arc<Bmc>,
     stage: Stage,
-    job: Option<Job<TaskOutput>>,
+    job: Option<JobHandle<TaskOutput>>,
 }
 
 struct TaskOutput {
@@ -191,7 +191,7 @@ impl PowerControl {
         let servers: Vec<_> = self.tasks.keys().cloned().collect();
         for server in &servers {
             let task = self.tasks.get_mut(server);
-            let Some(result) = task.and_then(|task| Job::take(&mut task.job)) else {
+            let Some(result) = task.and_then(|task| JobHandle::take(&mut task.job)) else {
                 continue;
             };
             let Some(task) = self.tasks.remove(server) else {

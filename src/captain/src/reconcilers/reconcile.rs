@@ -28,7 +28,7 @@ use pooldeck_state::{
 };
 
 use super::spare_standby;
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// After this many unsuccessful runs the problem is left to the operator.
 const MAX_ATTEMPTS: usize = 2;

@@ -14,7 +14,9 @@ use pooldeck_state::{
 };
 use secrecy::ExposeSecret;
 
-use crate::{activity_log::FailingPools, jobs::Job, pool_script, state::CaptainState};
+use crate::{
+    activity_log::FailingPools, captain_state::CaptainState, jobs::JobHandle, pool_script,
+};
 
 /// A revoked grant works from the end of an outage until the next attempt.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(3);
@@ -24,7 +26,7 @@ const FAILURE_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// The deletions in progress, and the failed ones that wait for their retry.
 #[derive(Default)]
 pub struct Revocations {
-    jobs: BTreeMap<PoolName, Job<Deletions>>,
+    jobs: BTreeMap<PoolName, JobHandle<Deletions>>,
     /// The IDs that each pool's latest job was given.
     batches: BTreeMap<PoolName, Vec<String>>,
     /// When the deletion of each grant last failed, by its ID.
@@ -63,7 +65,7 @@ impl Revocations {
             }
         }
 
-        for (pool, result) in Job::take_all(&mut self.jobs) {
+        for (pool, result) in JobHandle::take_all(&mut self.jobs) {
             let batch = self.batches.remove(&pool).unwrap_or_default();
             let has_responded = result.is_ok();
             let deletions = result.unwrap_or_else(|error| {

@@ -9,7 +9,9 @@ use pooldeck_external::ssh::Transport;
 use pooldeck_model::{Pool, PoolName};
 use pooldeck_state::rules::hold::JobKind;
 
-use crate::{activity_log::FailingPools, jobs::Job, pool_script, state::CaptainState};
+use crate::{
+    activity_log::FailingPools, captain_state::CaptainState, jobs::JobHandle, pool_script,
+};
 
 /// Longer than the poll that shows the result, so that a request is normally approved only once.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(7);
@@ -26,7 +28,7 @@ pub struct ServingCertificates {
 struct Attempt {
     started: Timestamp,
     /// `None` once it has finished.
-    job: Option<Job<()>>,
+    job: Option<JobHandle<()>>,
 }
 
 impl ServingCertificates {
@@ -39,7 +41,7 @@ impl ServingCertificates {
         now: Timestamp,
     ) {
         self.attempts.retain(|pool, Attempt { started, job }| {
-            if let Some(result) = Job::take(job) {
+            if let Some(result) = JobHandle::take(job) {
                 self.failing
                     .record(pool, "approve serving certificates", result.as_ref().err());
             }

@@ -10,7 +10,7 @@ use pooldeck_planner::{
 };
 use pooldeck_state::run::{Run, StepState};
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// How long a server is left alone after a run has failed to power it off or on.
 const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_hours(6);

@@ -32,7 +32,7 @@ use pooldeck_state::{
 };
 use tokio::time::timeout;
 
-use crate::{cache_writer::CacheWriter, jobs::Job, state::CaptainState};
+use crate::{cache_writer::CacheWriter, captain_state::CaptainState, jobs::JobHandle};
 
 /// How often the nodes and templates are read from Proxmox.
 const CATALOG_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
@@ -64,7 +64,7 @@ struct Driver {
     /// Start of the phase's time limit. It restarts with a new captain and after a hold.
     since: Timestamp,
     retry_at: Timestamp,
-    step: Option<Job<Progress>>,
+    step: Option<JobHandle<Progress>>,
 }
 
 impl Driver {
@@ -84,11 +84,11 @@ pub struct VmControl {
     connector: Arc<dyn ProxmoxConnector>,
     transport: Arc<dyn Transport>,
     pub status: Option<ProxmoxStatus>,
-    poll: Option<Job<Catalog>>,
+    poll: Option<JobHandle<Catalog>>,
     /// When the last poll started, and with which settings.
     polled: Option<(Timestamp, ProxmoxLogin)>,
     /// The running queries, by the store key of their command.
-    queries: BTreeMap<String, Option<Job<Answer>>>,
+    queries: BTreeMap<String, Option<JobHandle<Answer>>>,
     drivers: BTreeMap<ServerName, Driver>,
 }
 
@@ -126,7 +126,7 @@ impl VmControl {
         state: &CaptainState,
         kind: JobKind,
         work: impl FnOnce(Box<dyn ProxmoxApi>, Arc<ProxmoxSettings>) -> F + Send + 'static,
-    ) -> Option<Job<R>> {
+    ) -> Option<JobHandle<R>> {
         let connector = Arc::clone(&self.connector);
         let settings = state.snapshot.proxmox().cloned();
         state.start_job(kind, async move {
@@ -218,7 +218,7 @@ impl VmControl {
             self.queries.insert(key.to_owned(), job);
             return None;
         };
-        let answer = Job::take(job)?;
+        let answer = JobHandle::take(job)?;
 
         // Every query but a reconnect reads the catalog, which clients get from the heartbeat.
         let catalog = match &answer {
@@ -236,7 +236,7 @@ impl VmControl {
 
     /// Starts reading what the command needs: a VM's connection, or else the catalog and, to create
     /// a VM, a free VMID.
-    fn start_query(&self, state: &CaptainState, request: &VmCommand) -> Option<Job<Answer>> {
+    fn start_query(&self, state: &CaptainState, request: &VmCommand) -> Option<JobHandle<Answer>> {
         let snapshot = &state.snapshot;
         if let VmCommand::Reconnect(name) = request {
             let vm = snapshot.vm(name).cloned();
@@ -329,7 +329,7 @@ impl VmControl {
         settings: &Arc<ProxmoxSettings>,
         now: Timestamp,
     ) {
-        if let Some(catalog) = Job::take(&mut self.poll) {
+        if let Some(catalog) = JobHandle::take(&mut self.poll) {
             self.record_catalog(catalog, now);
         }
 
@@ -369,7 +369,7 @@ impl VmControl {
         }
 
         if driver.step.is_some() {
-            let Some(result) = Job::take(&mut driver.step) else {
+            let Some(result) = JobHandle::take(&mut driver.step) else {
                 return Ok(());
             };
             // If the phase differs, a deletion was requested during the step; discard its result.

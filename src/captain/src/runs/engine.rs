@@ -28,7 +28,7 @@ use pooldeck_planner::{
     steps::NodeEffect,
 };
 use pooldeck_state::{
-    run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepProgress, StepState},
+    run::{Direction, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, ReadyStep, Run, StepProgress, StepState},
     store::Revision,
 };
 use tokio::{
@@ -46,10 +46,10 @@ use super::{
 };
 use crate::{
     activity_log,
+    captain_state::CaptainState,
     channel::{CaptainInput, StepReporter},
     housekeeping::retention,
     options::{CaptainOptions, Clock},
-    state::CaptainState,
 };
 
 /// How long after its start a captain waits for a first reading of a BMC.
@@ -58,7 +58,7 @@ const FIRST_BMC_READING_WAIT: SignedDuration = SignedDuration::from_mins(1);
 /// An attempt of a step that needs a task.
 #[derive(Clone, Copy)]
 struct Attempt {
-    job: Job,
+    job: ReadyStep,
     /// Its start is already journaled, so the task reattaches to it.
     resumed: bool,
 }
@@ -112,7 +112,7 @@ impl Engine {
     }
 
     /// Frees the slot of a task, which may let another step start.
-    pub fn on_task_exit(&mut self, run: RunId, job: Job) {
+    pub fn on_task_exit(&mut self, run: RunId, job: ReadyStep) {
         self.last_scan = None;
         self.running.remove(&(run, job.step));
         while self.tasks.try_join_next().is_some() {}
@@ -252,7 +252,7 @@ impl Engine {
                 continue;
             }
 
-            let job = Job {
+            let job = ReadyStep {
                 step: step.id,
                 verb,
                 attempt: progress.attempt,
@@ -539,7 +539,7 @@ fn quorum_check(
     state: &CaptainState,
     run: &Run,
     step: &Step,
-    job: Job,
+    job: ReadyStep,
     target: &Server,
 ) -> Option<QuorumCheck> {
     // After its power cut, the member is down already.

@@ -19,7 +19,7 @@ use pooldeck_state::{
 };
 use secrecy::SecretString;
 
-use crate::{jobs::Job, options::CaptainOptions, state::CaptainState};
+use crate::{captain_state::CaptainState, jobs::JobHandle, options::CaptainOptions};
 
 /// Refresh interval for an active run. A stale procedure is safe: each step has a check.
 const ACTIVE_REFRESH: SignedDuration = SignedDuration::from_secs(60);
@@ -30,7 +30,7 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// Reconciles the manual procedure on each server with the state of its run.
 #[derive(Debug, Default)]
 pub struct ManualUploader {
-    uploads: BTreeMap<ServerName, Job<FinishedUpload>>,
+    uploads: BTreeMap<ServerName, JobHandle<FinishedUpload>>,
     /// The version last uploaded to each server; `None` after a removal.
     uploaded: BTreeMap<ServerName, Option<String>>,
     last_attempt: BTreeMap<ServerName, Timestamp>,
@@ -63,7 +63,7 @@ impl ManualUploader {
         now: Timestamp,
     ) -> Vec<ServerName> {
         let mut changed = Vec::new();
-        for (server, result) in Job::take_all(&mut self.uploads) {
+        for (server, result) in JobHandle::take_all(&mut self.uploads) {
             if let Ok(upload) = result
                 && upload.succeeded
             {

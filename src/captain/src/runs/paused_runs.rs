@@ -7,7 +7,7 @@ use pooldeck_state::{
     store::StoreError,
 };
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// Time for the last change of an urgent run to arrive through the watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(2);

@@ -14,7 +14,7 @@ use pooldeck_state::{rules::hold::JobKind, run::StepProgress};
 use tokio::time::{Instant, sleep};
 
 use super::step_bmc::StepBmc;
-use crate::{channel::StepReporter, state::CaptainState};
+use crate::{captain_state::CaptainState, channel::StepReporter};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 

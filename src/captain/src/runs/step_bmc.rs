@@ -12,7 +12,7 @@ use pooldeck_model::{
     },
 };
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// The settings of a server's BMC, and what is needed to verify that it belongs to that server.
 pub struct StepBmc {

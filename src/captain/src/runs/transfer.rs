@@ -19,7 +19,7 @@ use pooldeck_model::{
 use pooldeck_planner::plan::{Step, policy::Transfer};
 use pooldeck_state::run::Run;
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// A server that keeps a backup on its disk, and the script that prints it.
 pub struct Holder {
@@ -29,7 +29,7 @@ pub struct Holder {
 
 /// How a run's backup is named and pruned.
 #[derive(Clone, Copy)]
-pub struct Retention {
+pub struct BackupRetention {
     kind: BackupKind,
     /// How many of each kind to keep. `None` unless the backup goes to the pool's own destination.
     keep: Option<u32>,
@@ -43,12 +43,12 @@ pub struct Context<'a> {
     pub server: &'a Server,
     pub pool: &'a PoolName,
     pub holder: Option<&'a Holder>,
-    pub retention: Retention,
+    pub retention: BackupRetention,
     pub now: Timestamp,
 }
 
 /// Returns the retention of the backup that `step` of `run` stores.
-pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> Retention {
+pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> BackupRetention {
     let request = &run.plan().request;
     let is_admin = run.record.by.token().is_none_or(|name| {
         let token = state.snapshot.tokens.get(name);
@@ -73,7 +73,7 @@ pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> Retention {
         None
     };
 
-    Retention { kind, keep }
+    BackupRetention { kind, keep }
 }
 
 /// Returns the server that stores the backup, if `location` is `server:NAME`.

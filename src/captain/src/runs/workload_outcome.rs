@@ -8,7 +8,7 @@ use pooldeck_model::{
 use pooldeck_planner::plan::pods::{ActualPods, WorkloadImpact, WorkloadResult};
 use pooldeck_state::{run::EventKind, store::StoreError};
 
-use crate::state::CaptainState;
+use crate::captain_state::CaptainState;
 
 /// Three times kube-scheduler's longest backoff, and less than the time until an idle exit.
 const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);

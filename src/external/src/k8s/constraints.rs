@@ -12,7 +12,7 @@ use pooldeck_cluster::objects::{
 };
 use pooldeck_model::cluster::{
     scheduling::{
-        AffinityTerm, HostPort, NodeAffinity, NodeTerm, PodTemplate, Requirement, Selector,
+        AffinityTerm, NodeAffinity, NodeTerm, PodPort, PodTemplate, Requirement, Selector,
         SpreadConstraint, Toleration, Unmodelled, Workload,
     },
     termination::Termination,
@@ -171,7 +171,7 @@ fn toleration(toleration: &api::Toleration) -> Option<Toleration> {
 }
 
 /// Returns the ports on the node that the pod's containers and sidecars occupy.
-fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
+fn host_ports(spec: &PodSpec) -> Vec<PodPort> {
     let sidecars = spec
         .init_containers
         .iter()
@@ -184,7 +184,7 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     ports.filter_map(|port| host_port(port, spec)).collect()
 }
 
-fn host_port(port: &api::ContainerPort, spec: &PodSpec) -> Option<HostPort> {
+fn host_port(port: &api::ContainerPort, spec: &PodSpec) -> Option<PodPort> {
     let number = match port.host_port {
         Some(number) if number > 0 => number,
         // The API server applies this default to pods, but not to a DaemonSet's template.
@@ -192,7 +192,7 @@ fn host_port(port: &api::ContainerPort, spec: &PodSpec) -> Option<HostPort> {
         _ => return None,
     };
 
-    Some(HostPort {
+    Some(PodPort {
         port: number,
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
         address: port

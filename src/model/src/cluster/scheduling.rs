@@ -136,7 +136,7 @@ pub struct PodTemplate {
     #[serde(skip_serializing_if = "is_default")]
     pub spread: Vec<SpreadConstraint>,
     #[serde(skip_serializing_if = "is_default")]
-    pub host_ports: Vec<HostPort>,
+    pub host_ports: Vec<PodPort>,
     #[serde(skip_serializing_if = "is_default")]
     pub priority: i32,
     /// `preemptionPolicy: Never`.
@@ -492,14 +492,14 @@ pub struct SpreadConstraint {
 
 /// A port that a pod binds on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct HostPort {
+pub struct PodPort {
     pub port: i32,
     pub protocol: String,
     /// `None` for all addresses.
     pub address: Option<String>,
 }
 
-impl HostPort {
+impl PodPort {
     pub fn conflicts_with(&self, other: &Self) -> bool {
         self.port == other.port
             && self.protocol == other.protocol

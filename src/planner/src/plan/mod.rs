@@ -15,7 +15,7 @@
 //! | [`config`] | Generated configuration: kubeadm, Flannel, CIDRs, repositories and security |
 //! | [`pods`] | The impact of a drain on pods: data loss, blocked evictions and rescheduling |
 //! | [`procedures`] | Sequences of steps that several operations share |
-//! | [`scheduler`] | Predictions of what kube-scheduler does with evicted and Pending pods |
+//! | [`kube_scheduler`] | Predictions of what kube-scheduler does with evicted and Pending pods |
 //! | [`script`] | The variables that a step's script receives, and the results that it reports |
 //! | [`sizing`] | Selecting the servers that give a pool its requested capacity |
 
@@ -29,11 +29,11 @@ pub mod context;
 pub mod draft;
 pub mod error;
 pub mod format;
+pub mod kube_scheduler;
 pub mod lint;
 pub mod pods;
 pub mod policy;
 pub mod procedures;
-pub mod scheduler;
 pub mod script;
 pub mod site;
 pub mod sizing;
@@ -48,7 +48,6 @@ use std::{
 use pooldeck_model::{Member, PlanId, Pool, ServerName};
 use serde::{Deserialize, Serialize};
 
-pub use self::context::{ControlPlaneCount, PlanContext};
 use self::{
     checks::{availability, health, local_volumes, next_boot, preflight, removal, stored_data},
     draft::Draft,
@@ -56,6 +55,7 @@ use self::{
     script::env,
 };
 pub use self::{
+    context::{ControlPlaneCount, PlanContext},
     error::PlanError,
     policy::{
         IfBlocked, OnCancel, OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope,

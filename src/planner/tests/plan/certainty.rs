@@ -8,8 +8,8 @@ use pooldeck_model::cluster::{
 };
 use pooldeck_planner::plan::{
     PlanContext,
-    pods::{Eviction, scale_down_blocker},
-    scheduler::{Cluster, NodeFate, Reason},
+    kube_scheduler::{Cluster, NodeFate, Reason},
+    pods::{PodRequirement, scale_down_blocker},
 };
 use proptest::prelude::*;
 
@@ -99,7 +99,7 @@ fn likely_is_not_enough_for_automation() {
         simulates_drains: true,
     };
     let pool = &fixture.fleet.pools["web"];
-    let blocker = scale_down_blocker(&context, pool, &name("w1"), Eviction::MustReschedule);
+    let blocker = scale_down_blocker(&context, pool, &name("w1"), PodRequirement::MustReschedule);
     assert!(blocker.unwrap().contains("might not reschedule"));
 }
 

@@ -79,13 +79,13 @@ pub mod event;
 mod gate;
 pub mod manual;
 pub mod manual_kubectl;
+mod next_steps;
 pub mod operator;
 mod passing;
 mod pause;
 mod policy;
 mod pool_record;
 mod result;
-mod schedule;
 mod stopped_drain;
 mod unclean_stops;
 mod workloads;
@@ -118,11 +118,11 @@ pub use self::{
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
     event::{Event, EventKind, Outcome, RollbackCause},
     gate::HeldStep,
+    next_steps::{MAX_RETRY_DELAY, ReadyStep},
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
     pause::{Pause, PauseCause, REQUESTED_PAUSE, is_same_member},
     policy::{AUTOMATIC, Departure, Direction},
     result::StepResult,
-    schedule::{Job, MAX_RETRY_DELAY},
 };
 
 /// How many crashes are journaled for one server in one run.

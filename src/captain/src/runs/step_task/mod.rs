@@ -51,7 +51,7 @@ use pooldeck_planner::{
     },
     steps::{AppliesTo, NodeEffect},
 };
-use pooldeck_state::run::{EventKind, Job, StepResult};
+use pooldeck_state::run::{EventKind, ReadyStep, StepResult};
 use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
@@ -60,10 +60,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{power_cut::PowerCut, step_bmc::StepBmc, transfer};
 use crate::{
+    captain_state::CaptainState,
     channel::{Aborted, StepReporter},
     observers::inspections,
     options::Clock,
-    state::CaptainState,
 };
 
 /// Delay after a step's first transient failure. It triples with each further one.
@@ -99,7 +99,7 @@ pub struct StepTask {
     pub transport: Arc<dyn Transport>,
     pub cluster: Arc<dyn ClusterApi>,
     pub reporter: StepReporter,
-    pub job: Job,
+    pub job: ReadyStep,
     pub step: Step,
     pub check: Script,
     /// The apply or undo script.
@@ -109,7 +109,7 @@ pub struct StepTask {
     /// Set if the step loads a backup that a server keeps.
     pub backup_holder: Option<transfer::Holder>,
     pub downloader: Arc<dyn Downloader>,
-    pub retention: transfer::Retention,
+    pub retention: transfer::BackupRetention,
     /// Set if the step powers its target off or on.
     pub bmc: Option<StepBmc>,
     /// Set if this attempt cuts the target's power.

@@ -22,7 +22,7 @@ use std::cmp::Reverse;
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck_model::{Automation, AutomationMode, Pool, PoolName};
-use pooldeck_planner::plan::{Site, sizing::scaling};
+use pooldeck_planner::plan::{Site, sizing::reach_target};
 use pooldeck_state::store::{decision::Decision, snapshot::Snapshot};
 
 use self::{repair::HealVerdict, scan::Scan, timers::Timers};
@@ -129,7 +129,7 @@ impl Scanner {
         scaled.retain(|pool| {
             pool.automation.autoscale != AutomationMode::Off || pool.follows_calendar(scan.now)
         });
-        scaled.sort_by_cached_key(|pool| scaling::precedence(pool, scan.now));
+        scaled.sort_by_cached_key(|pool| reach_target::precedence(pool, scan.now));
 
         for pool in scaled {
             let (automation, verdict) =

@@ -8,10 +8,11 @@ use pooldeck_model::{
     ServerStatus, fleet::open_run::NewRun, pool::automation::is_mass_failure,
 };
 use pooldeck_planner::{
-    ops::{self, Plan, Request},
+    ops,
+    ops::{Plan, Request},
     plan::{
         ControlPlaneCount, PlanContext, Site,
-        sizing::{candidates::Candidate, placement, scaling},
+        sizing::{candidates::Candidate, placement, reach_target},
     },
 };
 pub(super) use pooldeck_state::rules::heal::HISTORY;
@@ -402,7 +403,7 @@ impl<'a> Scan<'a> {
         });
 
         survey.candidates.sort_by_cached_key(|spare| {
-            scaling::join_delay(&self.context, Some(pool), spare.name())
+            reach_target::join_delay(&self.context, Some(pool), spare.name())
         });
         survey.candidates
     }

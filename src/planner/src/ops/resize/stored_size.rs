@@ -9,7 +9,7 @@ use pooldeck_model::{
 };
 
 use super::{Resize, resolution::Resolution};
-use crate::plan::{PlanContext, pods::PodCapacity, sizing::scaling::Scaling};
+use crate::plan::{PlanContext, pods::PodCapacity, sizing::reach_target::Scaling};
 
 /// Returns what a resize is made for.
 ///

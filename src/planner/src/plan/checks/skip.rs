@@ -8,16 +8,16 @@ use crate::plan::{ControlPlaneCount, PlanContext, PlanError, WarningKind, draft:
 
 /// Why a member cannot be changed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Obstacle {
+pub struct SkipReason {
     pub reason: String,
     /// The operator's next action.
     pub hint: Hint,
 }
 
 /// The members that a rolling operation skips.
-pub(crate) type Skipped = BTreeMap<ServerName, Obstacle>;
+pub(crate) type Skipped = BTreeMap<ServerName, SkipReason>;
 
-impl Obstacle {
+impl SkipReason {
     fn new(reason: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self {
             reason: reason.into(),
@@ -32,7 +32,7 @@ impl Obstacle {
 }
 
 /// Returns what keeps the member itself from being changed, if anything does.
-pub fn obstacle(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Option<Obstacle> {
+pub fn obstacle(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Option<SkipReason> {
     let fleet = context.fleet;
     let node = context.node(pool, name);
     let error = context
@@ -42,22 +42,22 @@ pub fn obstacle(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Op
         .and_then(|status| status.error.as_ref());
 
     let obstacle = if let Some(run) = fleet.moved_by(name) {
-        Obstacle::new(
+        SkipReason::new(
             format!("run {run} is adding or removing it"),
             "resume or cancel that run",
         )
     } else if fleet.maintenance_windows.contains_key(name) || node.is_some_and(|node| node.cordoned)
     {
-        Obstacle::new("it is cordoned or in maintenance", "return it to service")
+        SkipReason::new("it is cordoned or in maintenance", "return it to service")
     } else if !fleet.servers.get(name).is_some_and(|server| server.enabled) {
-        Obstacle::new(
+        SkipReason::new(
             "it is not enabled in the inventory",
             "set `pooldeck_use: true` for it",
         )
     } else if let Some(error) = error {
-        Obstacle::new(error.kind.label(), context.hint(name, "restore SSH access"))
+        SkipReason::new(error.kind.label(), context.hint(name, "restore SSH access"))
     } else if !node.is_some_and(|node| node.ready) {
-        Obstacle::new("the node is NotReady", "repair or replace it first")
+        SkipReason::new("the node is NotReady", "repair or replace it first")
     } else {
         return None;
     };
@@ -69,7 +69,7 @@ pub fn reboot_obstacle(
     context: &PlanContext<'_>,
     pool: &Pool,
     name: &ServerName,
-) -> Option<Obstacle> {
+) -> Option<SkipReason> {
     let machine = &pool.members.get(name)?.machine;
     if let Some(obstacle) = obstacle(context, pool, name) {
         return Some(obstacle);
@@ -77,7 +77,7 @@ pub fn reboot_obstacle(
 
     let hosts_captain = context.site.machine.as_ref() == Some(machine);
     hosts_captain
-        .then(|| Obstacle::new("the captain runs on it", "run the captain on another host"))
+        .then(|| SkipReason::new("the captain runs on it", "run the captain on another host"))
 }
 
 /// Returns the members to skip: those for which `obstacle` returns one, and every control plane while etcd or
@@ -85,7 +85,7 @@ pub fn reboot_obstacle(
 pub fn members(
     context: &PlanContext<'_>,
     pool: &Pool,
-    obstacle: fn(&PlanContext<'_>, &Pool, &ServerName) -> Option<Obstacle>,
+    obstacle: fn(&PlanContext<'_>, &Pool, &ServerName) -> Option<SkipReason>,
 ) -> Skipped {
     let shared = control_plane_obstacle(context, pool);
 
@@ -103,11 +103,11 @@ pub fn members(
 }
 
 /// Returns why no control plane may restart, if one is down or may go down at any time.
-fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obstacle> {
+fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<SkipReason> {
     let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
     if let Some(name) = names.find(|name| context.fleet.maintenance_windows.contains_key(*name)) {
         let hint = hint!("run {}", suggest!("server return", "{name}"));
-        return Some(Obstacle::new(
+        return Some(SkipReason::new(
             format!("the control plane {name} is in maintenance"),
             hint,
         ));
@@ -119,7 +119,7 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
         shell!("pooldeck pool show {}", pool.name)
     );
     if ready < total {
-        return Some(Obstacle::new(
+        return Some(SkipReason::new(
             format!("only {ready} of {total} control planes are Ready"),
             show,
         ));
@@ -130,13 +130,13 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
         return None;
     };
     let is_healthy = etcd.members.iter().all(|member| member.status.is_ok());
-    (!is_healthy).then(|| Obstacle::new("an etcd member is down", show))
+    (!is_healthy).then(|| SkipReason::new("an etcd member is down", show))
 }
 
 /// Marks the plan as rolling, and previews the `skipped` members.
 pub(crate) fn describe<R>(draft: &mut Draft<R>, skipped: &Skipped) {
     draft.policy.rolling = true;
-    for (name, Obstacle { reason, .. }) in skipped {
+    for (name, SkipReason { reason, .. }) in skipped {
         draft.policy.omitted.insert(name.clone(), reason.clone());
         let message =
             format!("skips {name} ({reason}); an alert lasts until that server has caught up");

@@ -21,7 +21,7 @@ use pooldeck_model::{
 use super::{Concern, WorkloadImpact, WorkloadResult};
 use crate::plan::{
     format::list,
-    scheduler::{Cluster, Forecast, NodeFate, Prediction},
+    kube_scheduler::{Cluster, DrainForecast, NodeFate, TemplatePrediction},
 };
 
 /// How many Services a workload's row names.
@@ -92,7 +92,7 @@ impl<'c, 'a> Availability<'c, 'a> {
     pub fn assess(
         &self,
         nodes: &[&str],
-        forecast: &Forecast,
+        forecast: &DrainForecast,
         workloads: &mut BTreeMap<&'a Workload, WorkloadImpact>,
     ) -> Vec<String> {
         let status = self.cluster.status;
@@ -137,7 +137,7 @@ impl<'c, 'a> Availability<'c, 'a> {
     pub fn outages_if_pods_fit(&self, node: &str) -> Vec<(&'a Workload, Concern)> {
         let placed = self.cluster.status.nodes.get(node).map(|node| &node.placed);
         let predictions = placed.into_iter().flatten().map(|&(id, pods)| {
-            let prediction = Prediction {
+            let prediction = TemplatePrediction {
                 pods,
                 rescheduled: pods,
                 unschedulable: 0,
@@ -145,14 +145,14 @@ impl<'c, 'a> Availability<'c, 'a> {
             };
             (id, prediction)
         });
-        let forecast = Forecast {
+        let forecast = DrainForecast {
             predictions: predictions.collect(),
             min_pending: 0,
         };
         self.outages(node, &forecast)
     }
 
-    fn outages(&self, node: &str, forecast: &Forecast) -> Vec<(&'a Workload, Concern)> {
+    fn outages(&self, node: &str, forecast: &DrainForecast) -> Vec<(&'a Workload, Concern)> {
         let mut workloads = BTreeMap::new();
         self.assess(&[node], forecast, &mut workloads);
 
@@ -168,7 +168,7 @@ impl<'c, 'a> Availability<'c, 'a> {
         &self,
         workload: &Workload,
         pods: &BatchPods,
-        overlap: impl FnOnce() -> &'f Forecast,
+        overlap: impl FnOnce() -> &'f DrainForecast,
     ) -> Continuity {
         let status = self.cluster.status;
         let ready = self.ready.get(workload).copied().unwrap_or(0);
@@ -292,7 +292,7 @@ fn ready_pods<'a>(
 fn batch_pods<'a>(
     status: &'a ClusterStatus,
     nodes: &[&str],
-    forecast: &Forecast,
+    forecast: &DrainForecast,
 ) -> BTreeMap<&'a Workload, BatchPods> {
     let mut workloads = BTreeMap::<_, BatchPods>::new();
     for node in nodes.iter().filter_map(|name| status.nodes.get(*name)) {

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::WorkloadResult;
-use crate::plan::scheduler::NodeFate;
+use crate::plan::kube_scheduler::NodeFate;
 
 /// What becomes of data that does not follow its pod, worst first.
 #[derive(

@@ -6,7 +6,7 @@ use pooldeck_model::cluster::{pods::NamedPod, scheduling::Workload};
 use serde::Serialize;
 
 use super::{AffectedPod, DataFate, PodImpact, Rescheduling, WorkloadResult, names};
-use crate::plan::{format::count, scheduler::NodeFate};
+use crate::plan::{format::count, kube_scheduler::NodeFate};
 
 /// What a named pod loses, in display order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -12,6 +12,7 @@
 //! Every answer other than yes is a [`Concern`], and the worst concern is the workload's verdict.
 //! Anything that could not be inspected is reported as unknown, never as safe.
 
+mod autoscaling;
 mod availability;
 mod capacity;
 mod cluster_view;
@@ -25,7 +26,6 @@ mod pending;
 mod replacement;
 mod rescheduling;
 pub mod risk;
-mod scaling;
 pub(crate) mod shutdown;
 mod verdict;
 mod workload;
@@ -44,6 +44,10 @@ use serde::{Deserialize, Serialize};
 
 use self::losses::Loss;
 pub use self::{
+    autoscaling::{
+        PodRequirement, awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker,
+        scale_up,
+    },
     capacity::{Allocatable, FitCount, PodCapacity},
     cluster_view::ClusterView,
     data::DataFate,
@@ -53,9 +57,6 @@ pub use self::{
     node_preview::{DrainPurpose, NodePreview},
     pending::PendingCauses,
     rescheduling::Rescheduling,
-    scaling::{
-        Eviction, awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up,
-    },
     verdict::{Concern, WorkloadResult, WorkloadVerdict},
     workload::{ActualPods, WorkloadImpact},
 };
@@ -63,7 +64,7 @@ use super::{
     PlanContext,
     format::{count, list},
 };
-use crate::plan::{procedures::succession, scheduler::NodeFate};
+use crate::plan::{kube_scheduler::NodeFate, procedures::succession};
 
 /// Accepts the loss of any workload. Used when the pool is destroyed.
 pub(crate) const ANY_WORKLOAD: &str = "*";

@@ -4,8 +4,8 @@ use pooldeck_model::{
     ClusterStatus, Diagnostic, ErrorKind, ServerName, pool::patching::PatchingSettings,
 };
 
-use super::{ClusterView, Eviction, PodImpact, omitted, scaling::cluster_blocker};
-use crate::plan::{checks::stored_data, format::list, scheduler::NodeFate};
+use super::{ClusterView, PodImpact, PodRequirement, autoscaling::cluster_blocker, omitted};
+use crate::plan::{checks::stored_data, format::list, kube_scheduler::NodeFate};
 
 /// How many nodes the error for an unknown one names.
 const LISTED_NODES: usize = 20;
@@ -60,7 +60,7 @@ impl NodePreview {
         let workers = cluster.workload_nodes();
         let scale_down_blocker = if workers.iter().any(|(name, _)| *name == node) {
             let data_obstacle = stored_data::cluster_obstacle(status, &server);
-            cluster_blocker(cluster, node, Eviction::MustReschedule, data_obstacle)
+            cluster_blocker(cluster, node, PodRequirement::MustReschedule, data_obstacle)
         } else {
             unknown.push(control_plane_doubt(
                 node,

@@ -9,8 +9,8 @@ use pooldeck_model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::scaling::is_modelled;
-use crate::plan::scheduler::Cluster;
+use super::autoscaling::is_modelled;
+use crate::plan::kube_scheduler::Cluster;
 
 /// Numbers of Pending pods. Displays as `4 wait for capacity, 6 wait for a volume`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, JsonSchema)]

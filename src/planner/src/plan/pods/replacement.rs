@@ -12,7 +12,7 @@ use pooldeck_model::{
 };
 
 use super::{Concern, WorkloadResult};
-use crate::plan::scheduler::NodeFate;
+use crate::plan::kube_scheduler::NodeFate;
 
 /// The pods that one workload has on the drained nodes.
 pub(super) struct EvictedPods<'a> {

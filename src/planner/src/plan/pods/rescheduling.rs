@@ -12,7 +12,7 @@ use super::{
     ActualPods, AffectedPod, ClusterView, Concern, DataFate, PoolLoad, WorkloadImpact,
     WorkloadResult, availability::Availability, replacement::EvictedPods,
 };
-use crate::plan::scheduler::{Cluster, Forecast, NodeFate};
+use crate::plan::kube_scheduler::{Cluster, DrainForecast, NodeFate};
 
 /// The predicted result of rescheduling evicted pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,7 +271,7 @@ fn evicted_workloads<'a>(
 fn held_by_spread(
     cluster: &Cluster<'_>,
     nodes: &[&str],
-    deleted: &Forecast,
+    deleted: &DrainForecast,
 ) -> Vec<(TemplateId, u32)> {
     let has_spread = |id: &TemplateId| !cluster.status.templates[*id].spread.is_empty();
     if !deleted.predictions.keys().any(has_spread) {

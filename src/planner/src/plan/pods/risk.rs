@@ -11,8 +11,8 @@ use super::{
 };
 use crate::plan::{
     PlanContext, format,
+    kube_scheduler::{Cluster, NodeFate, Reason},
     procedures::succession,
-    scheduler::{Cluster, NodeFate, Reason},
     sizing::{rank, workers::removal_order},
 };
 

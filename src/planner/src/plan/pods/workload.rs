@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Concern, DataFate, WorkloadResult};
 use crate::plan::{
     format::list,
-    scheduler::{Prediction, Reason},
+    kube_scheduler::{Reason, TemplatePrediction},
 };
 
 /// The prediction for the pods that a workload has on the drained nodes.
@@ -119,7 +119,7 @@ impl ActualPods {
 
 impl WorkloadImpact {
     /// Adds the prediction for one of the workload's templates in one batch.
-    pub(super) fn add(&mut self, prediction: &Prediction) {
+    pub(super) fn add(&mut self, prediction: &TemplatePrediction) {
         let uncertain = prediction.pods - prediction.rescheduled - prediction.unschedulable;
         self.uncertain += uncertain;
         if prediction.reason == Some(Reason::Likely) {

@@ -19,8 +19,8 @@ use pooldeck_model::{
 };
 
 use super::{
-    offers, placement,
-    scaling::{self, Scaling},
+    offers, placement, reach_target,
+    reach_target::Scaling,
     workers::{Budget, Worker},
 };
 use crate::plan::{
@@ -34,7 +34,7 @@ pub const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The fleet at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prediction {
+pub struct FleetPrediction {
     pub pools: BTreeMap<PoolName, PoolPrediction>,
     /// The servers that are in no pool, including the reserve for auto-heal.
     pub spares: BTreeMap<ServerName, Capacity>,
@@ -56,7 +56,7 @@ impl PoolPrediction {
 }
 
 /// The current state from which predictions are derived.
-pub struct Forecast<'a> {
+pub struct CapacityForecast<'a> {
     pub context: PlanContext<'a>,
     /// The current spares, each with the record that it would have as a worker.
     spares: BTreeMap<ServerName, Member>,
@@ -67,7 +67,7 @@ pub struct Forecast<'a> {
     costs: BTreeMap<&'a PoolName, OnceCell<RemovalCosts>>,
 }
 
-impl<'a> Forecast<'a> {
+impl<'a> CapacityForecast<'a> {
     pub fn new(context: &PlanContext<'a>) -> Self {
         let survey = context.survey();
 
@@ -108,12 +108,12 @@ impl<'a> Forecast<'a> {
     }
 
     /// Predicts the fleet at `time`.
-    pub fn at(&self, time: Timestamp) -> Prediction {
+    pub fn at(&self, time: Timestamp) -> FleetPrediction {
         self.simulate_until(time).prediction()
     }
 
     /// Divides `range` at each time at which the prediction changes.
-    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Prediction)> {
+    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, FleetPrediction)> {
         let mut simulation = self.simulate_until(range.start);
         let mut periods = vec![(range.clone(), simulation.prediction())];
         for start in self.change_times(range.clone()) {
@@ -211,14 +211,14 @@ enum Change {
 
 /// The fleet as it is expected to be at `time`.
 struct Simulation<'a> {
-    forecast: &'a Forecast<'a>,
+    forecast: &'a CapacityForecast<'a>,
     time: Timestamp,
     fleet: Fleet,
     spares: BTreeMap<ServerName, Member>,
 }
 
 impl<'a> Simulation<'a> {
-    fn new(forecast: &'a Forecast<'a>) -> Self {
+    fn new(forecast: &'a CapacityForecast<'a>) -> Self {
         let PlanContext { fleet, now, .. } = forecast.context;
 
         // Autoscaling is expected to release the workers that a current schedule has added.
@@ -254,7 +254,7 @@ impl<'a> Simulation<'a> {
         let current = self.forecast.context.fleet;
         let mut order: Vec<_> = current.pools.values().collect();
         order.retain(|pool| !current.is_shut_down(pool));
-        order.sort_by_cached_key(|pool| scaling::precedence(pool, time));
+        order.sort_by_cached_key(|pool| reach_target::precedence(pool, time));
 
         for _ in 0..current.servers.len() * MAX_CHANGES_PER_SERVER {
             let pools = || order.iter().map(|pool| &self.fleet.pools[&pool.name]);
@@ -362,7 +362,7 @@ impl<'a> Simulation<'a> {
             .filter(|(name, _)| is_compatible(name) && offers::can_join(&context, name, pool))
             .map(|(name, spare)| (name, spare.capacity))
             .collect();
-        spares.sort_by_cached_key(|(name, _)| scaling::join_delay(&context, Some(pool), name));
+        spares.sort_by_cached_key(|(name, _)| reach_target::join_delay(&context, Some(pool), name));
         spares
     }
 
@@ -390,7 +390,7 @@ impl<'a> Simulation<'a> {
         self.fleet.tenancies.extend(restricted);
     }
 
-    fn prediction(&self) -> Prediction {
+    fn prediction(&self) -> FleetPrediction {
         let pools = self.fleet.pools.values().map(|pool| {
             let prediction = PoolPrediction {
                 workers: pool
@@ -402,7 +402,7 @@ impl<'a> Simulation<'a> {
             (pool.name.clone(), prediction)
         });
 
-        Prediction {
+        FleetPrediction {
             pools: pools.collect(),
             spares: self
                 .spares

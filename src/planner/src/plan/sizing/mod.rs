@@ -2,7 +2,7 @@
 //!
 //! [`candidates`] finds the spares, and [`placement`] keeps those that suit the pool. `rank` defines
 //! which selection is best, `search` finds it, and `select` confirms it with simulated drains.
-//! [`workers`] is the entry point for operations, and [`scaling`] for automation.
+//! [`workers`] is the entry point for operations, and [`reach_target`] for automation.
 //!
 //! If the spares are too few, [`offers`] looks for workers of other pools. [`forecast`] predicts the
 //! selections of automation for a later time.
@@ -13,8 +13,8 @@ pub mod forecast;
 pub mod offers;
 pub mod placement;
 pub mod rank;
+pub mod reach_target;
 pub(crate) mod reason;
-pub mod scaling;
 mod search;
 pub(crate) mod select;
 pub(crate) mod surplus;

@@ -12,7 +12,7 @@ use crate::plan::{
     PlanContext,
     checks::stored_data,
     format,
-    pods::{self, Eviction, PodImpact, WorkloadResult},
+    pods::{self, PodImpact, PodRequirement, WorkloadResult},
 };
 
 /// Bounds the time that an error takes in a large fleet.
@@ -131,7 +131,8 @@ pub fn offers(
             && impact.workloads().iter().all(|workload| {
                 workload.uncertain == 0 && workload.result() != WorkloadResult::JobFails
             })
-            && pods::scale_down_blocker(context, pool, server, Eviction::MustReschedule).is_none();
+            && pods::scale_down_blocker(context, pool, server, PodRequirement::MustReschedule)
+                .is_none();
         if !is_harmless {
             continue;
         }

@@ -2,7 +2,7 @@
 
 use pooldeck_model::{Capacity, Pool, ServerName};
 
-use super::scaling;
+use super::reach_target;
 use crate::plan::{PlanContext, pods::risk::RemovalCosts};
 
 /// A current or potential worker.
@@ -50,7 +50,7 @@ impl<'a> WorkerOption<'a> {
             is_scheduled: false,
             harm: 0,
             pods: 0,
-            delay: scaling::join_delay(context, pool, name),
+            delay: reach_target::join_delay(context, pool, name),
         }
     }
 

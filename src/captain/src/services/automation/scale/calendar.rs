@@ -5,10 +5,10 @@ use jiff::SignedDuration;
 use pooldeck_model::{ServerName, hint, pool::schedule::Limits, suggest};
 use pooldeck_planner::plan::{
     format,
-    pods::Eviction,
+    pods::PodRequirement,
     sizing::{
-        forecast::Forecast,
-        scaling,
+        forecast::CapacityForecast,
+        reach_target,
         workers::{Budget, Worker},
     },
 };
@@ -79,7 +79,7 @@ impl Scaler<'_, '_> {
             .target
             .limits
             .max
-            .saturating_sub(scaling::total(members));
+            .saturating_sub(reach_target::total(members));
         let mut servers = spares.iter().chain(members);
         if servers.any(|(_, size)| room.covers(*size)) {
             return None;
@@ -100,7 +100,8 @@ impl Scaler<'_, '_> {
         let reason = format!("the pool is {amount} above the maximum of schedule {schedule}");
 
         let workers = self.scaling.above_maximum();
-        let verdict = match self.first_removable(workers, Eviction::MayStayPending, blockers) {
+        let verdict = match self.first_removable(workers, PodRequirement::MayStayPending, blockers)
+        {
             Removal::Possible(name) => {
                 self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}"))
             }
@@ -116,7 +117,7 @@ impl Scaler<'_, '_> {
     pub(super) fn release_surplus(&self, blockers: &mut Blockers) -> Option<Verdict> {
         let workers = self.scaling.surplus();
         let reason = self.describe_return();
-        match self.first_removable(workers, Eviction::MustReschedule, blockers) {
+        match self.first_removable(workers, PodRequirement::MustReschedule, blockers) {
             Removal::Possible(name) => {
                 Some(self.remove(name, Trigger::Schedule, format!("{reason}: remove {name}")))
             }
@@ -129,7 +130,7 @@ impl Scaler<'_, '_> {
     fn first_removable<'a>(
         &self,
         workers: impl IntoIterator<Item = &'a ServerName>,
-        eviction: Eviction,
+        eviction: PodRequirement,
         blockers: &mut Blockers,
     ) -> Removal<'a> {
         let mut first_obstacle = None;
@@ -177,7 +178,7 @@ impl Scaler<'_, '_> {
             };
 
             let prediction = forecast
-                .get_or_insert_with(|| Forecast::new(&self.scan.context))
+                .get_or_insert_with(|| CapacityForecast::new(&self.scan.context))
                 .at(start);
             if let Some(problem) = &prediction.pools[&pool.name].shortfall {
                 return Some(Verdict::blocked(

@@ -26,13 +26,14 @@ use pooldeck_model::{
 use pooldeck_planner::{
     ops::{Request, Resize},
     plan::{
-        format,
-        pods::{self, Eviction, PodCapacity},
+        format, pods,
+        pods::{PodCapacity, PodRequirement},
         procedures::gpus::NVIDIA_ADDON,
         sizing::{
-            placement,
-            scaling::{self, Scaling},
-            workers::{self, Budget, Worker},
+            placement, reach_target,
+            reach_target::Scaling,
+            workers,
+            workers::{Budget, Worker},
         },
     },
 };
@@ -65,7 +66,7 @@ const RECHECK_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 const MAX_SIMULATIONS: usize = 3;
 
 /// Caches the simulated removals that failed, from one scan to the next.
-pub(super) type Blockers = BTreeMap<(ServerName, Eviction), Blocker>;
+pub(super) type Blockers = BTreeMap<(ServerName, PodRequirement), Blocker>;
 
 /// Why a worker could not be removed, and when to simulate its removal again.
 pub(super) struct Blocker {
@@ -720,7 +721,9 @@ impl<'a> Scaler<'_, 'a> {
             // Known obstacles come first, so that the pool does not wait for a worker that stays.
             let obstacle = if let Some(limit) = self.removal_limit(name, load, capacity) {
                 limit
-            } else if let Some(blocker) = blockers.get(&(name.clone(), Eviction::MustReschedule)) {
+            } else if let Some(blocker) =
+                blockers.get(&(name.clone(), PodRequirement::MustReschedule))
+            {
                 blocker.obstacle.clone()
             } else {
                 // Report the wait that ends last. No later worker is due any sooner.
@@ -739,7 +742,7 @@ impl<'a> Scaler<'_, 'a> {
                     );
                 }
 
-                match self.simulate_removal(name, Eviction::MustReschedule, blockers) {
+                match self.simulate_removal(name, PodRequirement::MustReschedule, blockers) {
                     Simulation::Removable => {
                         let reason = format!("{usage} and its pods fit elsewhere: remove it");
                         return self.remove(name, Trigger::Autoscale, reason);
@@ -764,7 +767,7 @@ impl<'a> Scaler<'_, 'a> {
     fn simulate_removal(
         &self,
         name: &ServerName,
-        eviction: Eviction,
+        eviction: PodRequirement,
         blockers: &mut Blockers,
     ) -> Simulation {
         let key = (name.clone(), eviction);
@@ -840,7 +843,7 @@ impl<'a> Scaler<'_, 'a> {
         }
 
         // A lack of memory kills pods, so what is in use must fit on the remaining workers.
-        let usable_left = scaling::total(&self.scaling.schedulable)
+        let usable_left = reach_target::total(&self.scaling.schedulable)
             .saturating_sub(self.pool.members[name].capacity);
         let memory = Ratio::new(usage.memory?.used, usable_left.memory.0)?;
         if memory.percent() > MAX_USAGE_PERCENT {

@@ -44,17 +44,17 @@ use pooldeck_state::{
 
 use crate::{
     cache_writer::CacheWriter,
+    captain_state::CaptainState,
     housekeeping::retention,
-    jobs::Job,
+    jobs::JobHandle,
     observers::{
         cluster_watch::ClusterWatches, inspections::Inspections, package_checks::PackageChecks,
         prober::Prober, source_checks,
     },
     options::CaptainOptions,
-    reconcilers::{automation, power::PowerControl, vms::VmControl},
+    reconcilers::{automatic_actions, power::PowerControl, vms::VmControl},
     runs::transfer,
     services::{automation::Scanner, logs::Collection},
-    state::CaptainState,
 };
 
 /// How long a command waits for pool members to be probed before it uses their cached status.
@@ -79,7 +79,7 @@ pub struct CommandQueue {
 #[derive(Default)]
 struct Progress {
     probes: Option<ProbeWait>,
-    job: Option<Job<Answer>>,
+    job: Option<JobHandle<Answer>>,
     /// The plan's add-on files were fetched and verified.
     has_downloads: bool,
     has_requested_packages: bool,
@@ -253,7 +253,7 @@ impl Handler<'_> {
     ) -> Result<(), StoreError> {
         // Collect the job that an earlier tick started. Downloads and source checks are only a stage
         // of their command; any other result completes it.
-        match Job::take(&mut progress.job) {
+        match JobHandle::take(&mut progress.job) {
             None if progress.job.is_some() => return Ok(()),
             None => (),
             Some(Ok(Answer::Downloaded)) => progress.has_downloads = true,
@@ -275,7 +275,7 @@ impl Handler<'_> {
         if matches!(command.kind, CommandKind::Power { .. } | CommandKind::Vm(_))
             && !self.state.snapshot.has_started(key)
             && let Some(reason) =
-                automation::obsolete_action(self.scanner, self.state, command, now)
+                automatic_actions::obsolete_action(self.scanner, self.state, command, now)
         {
             return self.state.reject(key, reason);
         }
@@ -372,7 +372,7 @@ impl Handler<'_> {
     }
 
     /// Starts the job that checks whether backups can be written to `directory`.
-    fn check_backup_directory(&self, directory: BackupLocation) -> Option<Job<Answer>> {
+    fn check_backup_directory(&self, directory: BackupLocation) -> Option<JobHandle<Answer>> {
         self.state.start_job(JobKind::BackupListing, async move {
             storage::check_destination(&directory).await?;
             Ok(Answer::DirectoryChecked)
@@ -451,7 +451,9 @@ impl Handler<'_> {
             return self.complete_with_message(key, probe_summary(&command.kind, &wait.unprobed));
         }
 
-        if let Some(reason) = automation::obsolete_action(self.scanner, self.state, command, now) {
+        if let Some(reason) =
+            automatic_actions::obsolete_action(self.scanner, self.state, command, now)
+        {
             return self.state.reject(key, reason);
         }
         if let Some(reason) = self.stale_data_error(command, &wait.unprobed, now) {
@@ -523,7 +525,7 @@ impl Handler<'_> {
 
     /// Fetches and verifies a plan's add-on files before its run is created, so that a missing or
     /// altered file changes nothing. The steps fetch and verify them again.
-    fn check_downloads(&self, plan: &Plan) -> Option<Job<Answer>> {
+    fn check_downloads(&self, plan: &Plan) -> Option<JobHandle<Answer>> {
         let planned: Vec<_> = plan.downloads().cloned().collect();
         let downloader = Arc::clone(&self.options.downloader);
         self.state.start_job(JobKind::DownloadCheck, async move {

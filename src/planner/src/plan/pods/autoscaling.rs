@@ -20,7 +20,7 @@ use super::{
 use crate::plan::{
     PlanContext,
     checks::stored_data,
-    scheduler::{Cluster, NodeFate, Reason},
+    kube_scheduler::{Cluster, NodeFate, Reason},
     sizing::rank,
 };
 
@@ -347,7 +347,7 @@ fn explain<'a>(
 
 /// What must become of the pods of a worker that is removed automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Eviction {
+pub enum PodRequirement {
     MustReschedule,
     /// A pod may stay Pending, unless it is a system pod or has a PodDisruptionBudget.
     MayStayPending,
@@ -359,7 +359,7 @@ pub fn scale_down_blocker(
     context: &PlanContext<'_>,
     pool: &Pool,
     server: &ServerName,
-    eviction: Eviction,
+    eviction: PodRequirement,
 ) -> Option<String> {
     let cluster = ClusterView::of_pool(context, pool).filter(|_| context.cluster(pool).is_ok());
     let Some(cluster) = cluster else {
@@ -373,7 +373,7 @@ pub fn scale_down_blocker(
 pub(super) fn cluster_blocker(
     view: ClusterView<'_>,
     name: &str,
-    eviction: Eviction,
+    eviction: PodRequirement,
     data_obstacle: Option<String>,
 ) -> Option<String> {
     let status = view.status;
@@ -412,7 +412,7 @@ pub(super) fn cluster_blocker(
 
     // The simulations are the expensive part, so they come last.
     let cluster = Cluster::new(status, &[]);
-    if eviction == Eviction::MustReschedule
+    if eviction == PodRequirement::MustReschedule
         && let Some(pod) = pending_pod_that_needs(&cluster, name)
     {
         return Some(format!("{} is Pending and could use it", pod.workload));
@@ -499,13 +499,17 @@ fn pending_pod_that_needs<'a>(cluster: &Cluster<'a>, node: &str) -> Option<&'a P
 }
 
 /// Describes the first workload on `node` that must reschedule but is not certain to.
-fn rescheduling_blocker(cluster: &Cluster<'_>, node: &str, eviction: Eviction) -> Option<String> {
+fn rescheduling_blocker(
+    cluster: &Cluster<'_>,
+    node: &str,
+    eviction: PodRequirement,
+) -> Option<String> {
     // A pod that must wait for the Node's deletion would be down, or stall the drain on its budget.
     // So it must also reschedule while the node is only cordoned.
     for fate in [NodeFate::Deleted, NodeFate::Cordoned] {
         for (id, prediction) in cluster.drain_bounds(&[node], fate).predictions {
             let pod = &cluster.status.templates[id];
-            let must_reschedule = eviction == Eviction::MustReschedule
+            let must_reschedule = eviction == PodRequirement::MustReschedule
                 || pod.budget.is_some()
                 || pod.workload.namespace == "kube-system";
 

@@ -23,6 +23,6 @@ mod upper_bound;
 
 pub use self::{
     cluster::Cluster,
-    drain::{Forecast, NodeFate, Prediction},
+    drain::{DrainForecast, NodeFate, TemplatePrediction},
     reason::{Obstacle, Reason},
 };

@@ -10,7 +10,7 @@ use pooldeck_model::{
 use pooldeck_state::store::{record::EmergencyStop, snapshot::Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::evidence::PoolSettings;
+use super::evidence::ClusterSettings;
 
 /// The JSON file on a pool's members. Root on one of them can read and forge it, so do not add
 /// anything that describes another pool, or that selects code to run or hosts to connect to.
@@ -22,7 +22,7 @@ pub struct BackupFile {
     pub last_run: u64,
     /// Time of the pool's latest run event.
     pub last_event_at: Option<Timestamp>,
-    pub state: PoolState,
+    pub state: SavedPool,
     /// An encrypted [`super::SavedConfiguration`]. Only encrypted fields may describe other pools.
     pub configuration: Option<String>,
     /// The `configuration` that an earlier recovery could not decrypt, for a later one with the key.
@@ -32,7 +32,7 @@ pub struct BackupFile {
 
 /// The records that recovery restores. A backup is due whenever they change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PoolState {
+pub struct SavedPool {
     pub name: PoolName,
     /// Changes with every run of the pool.
     pub generation: u64,
@@ -57,7 +57,7 @@ pub struct BackupPool {
     #[serde(default)]
     pub scheduling: PoolScheduling,
     pub env: Option<String>,
-    pub settings: PoolSettings,
+    pub settings: ClusterSettings,
     pub members: BTreeMap<ServerName, Member>,
     /// Members that an open run had reserved. They may not have finished joining.
     pub changing: BTreeSet<ServerName>,
@@ -66,7 +66,7 @@ pub struct BackupPool {
 impl BackupFile {
     pub(super) fn new(
         snapshot: &Snapshot,
-        state: PoolState,
+        state: SavedPool,
         configuration: Option<String>,
     ) -> Self {
         let runs = snapshot
@@ -89,7 +89,7 @@ impl BackupFile {
     }
 }
 
-impl PoolState {
+impl SavedPool {
     /// Returns the state of every pool.
     pub(super) fn all(snapshot: &Snapshot) -> impl Iterator<Item = Self> {
         let fleet = &snapshot.fleet;
@@ -145,7 +145,7 @@ impl BackupPool {
             control_planes: pool.control_planes,
             scheduling: pool.scheduling.clone(),
             env: pool.env.clone(),
-            settings: PoolSettings {
+            settings: ClusterSettings {
                 version: pool.version.clone(),
                 pod_cidr: pool.pod_cidr,
                 service_cidr: pool.service_cidr,

@@ -1,4 +1,4 @@
-//! Scheduling: which steps can be applied or undone now, and when the run is over.
+//! Decides which steps can be applied or undone now, and when the run is over.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const LISTED_FAILURES: usize = 8;
 
 /// A step attempt that is ready to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Job {
+pub struct ReadyStep {
     pub step: StepId,
     /// Apply or undo.
     pub verb: ScriptVerb,
@@ -30,7 +30,7 @@ pub struct Job {
 
 impl Run {
     /// Returns the jobs that can start at `now`, at most one per target.
-    pub fn ready(&self, now: Timestamp) -> Vec<Job> {
+    pub fn ready(&self, now: Timestamp) -> Vec<ReadyStep> {
         if self.outcome.is_some() || self.paused.is_some() {
             return Vec::new();
         }
@@ -186,7 +186,7 @@ impl Run {
     }
 
     /// Returns the jobs whose dependencies are met, ignoring retry delays, pauses and waits.
-    pub(super) fn runnable(&self) -> impl Iterator<Item = (&Step, Job)> {
+    pub(super) fn runnable(&self) -> impl Iterator<Item = (&Step, ReadyStep)> {
         // Computed once, since a large pool has thousands of steps.
         let busy = self.busy_targets();
         self.progress().filter_map(move |(step, progress)| {
@@ -212,7 +212,7 @@ impl Run {
                 1
             };
 
-            let job = Job {
+            let job = ReadyStep {
                 step: step.id,
                 verb,
                 attempt,

@@ -50,7 +50,7 @@ use pooldeck_status::{PoolResources, downtime};
 use crate::{
     activity_log,
     cache_writer::CacheWriter,
-    jobs::{Job, Jobs},
+    jobs::{JobHandle, Jobs},
 };
 
 /// Clients write rarely, so repeated conflicts are unlikely.
@@ -195,7 +195,7 @@ impl CaptainState {
         &self,
         kind: JobKind,
         work: impl Future<Output = Result<T, Diagnostic>> + Send + 'static,
-    ) -> Option<Job<T>> {
+    ) -> Option<JobHandle<T>> {
         self.jobs.start(&self.conditions(), kind, work)
     }
 

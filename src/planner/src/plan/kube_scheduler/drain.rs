@@ -4,7 +4,7 @@
 //!
 //! 1. [`Limit`] finds the nodes that each template might use, and how many pods it places at most.
 //! 2. [`Guarantee`] assumes that all those pods compete, and proves how many are placed at least.
-//! 3. The two bounds become a [`Prediction`], widened if a pod may preempt others.
+//! 3. The two bounds become a [`TemplatePrediction`], widened if a pod may preempt others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +31,9 @@ pub enum NodeFate {
 
 /// The predicted result of a drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forecast {
+pub struct DrainForecast {
     /// Covers the evicted pods that a controller recreates.
-    pub predictions: BTreeMap<TemplateId, Prediction>,
+    pub predictions: BTreeMap<TemplateId, TemplatePrediction>,
     /// How many pods stay Pending at least. Exceeds the sum over `predictions` if templates
     /// compete for too little capacity, so that only the losers are uncertain.
     pub min_pending: u32,
@@ -41,7 +41,7 @@ pub struct Forecast {
 
 /// The predicted result for the evicted pods of one template.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Prediction {
+pub struct TemplatePrediction {
     pub pods: u32,
     /// How many find a node in every placement order.
     pub rescheduled: u32,
@@ -214,7 +214,7 @@ impl<'c, 'a> Drain<'c, 'a> {
     }
 
     /// Predicts the result for each evicted template, and the number of Pending pods in total.
-    pub fn forecast(&mut self) -> Forecast {
+    pub fn forecast(&mut self) -> DrainForecast {
         self.compute_bounds();
 
         let preemptor = self
@@ -246,14 +246,14 @@ impl<'c, 'a> Drain<'c, 'a> {
                 .saturating_sub(before);
         }
 
-        Forecast {
+        DrainForecast {
             predictions,
             min_pending: min_pending.min(possible),
         }
     }
 
     /// Gives [`Reason::Likely`] to the uncertain templates that fit in every trial placement.
-    pub fn mark_likely(&self, forecast: &mut Forecast) {
+    pub fn mark_likely(&self, forecast: &mut DrainForecast) {
         let predictions = &mut forecast.predictions;
         let mut candidates = BTreeSet::new();
         for (id, prediction) in &*predictions {
@@ -385,14 +385,14 @@ impl<'c, 'a> Drain<'c, 'a> {
     /// Turns the bounds of a template into the prediction for its evicted pods.
     ///
     /// `preemptor` is the highest priority of an evicted pod that may preempt others.
-    fn predict(&self, id: TemplateId, preemptor: Option<i32>) -> Prediction {
+    fn predict(&self, id: TemplateId, preemptor: Option<i32>) -> TemplatePrediction {
         let spec = self.cluster.templates[id].spec;
         let queued = &self.queue[&id];
         let pods = queued.evicted;
 
         if self.fate == NodeFate::Failed && spec.tolerates_unreachable() {
             let reason = "tolerates the unreachable taint, so it stays on the failed node";
-            return Prediction {
+            return TemplatePrediction {
                 pods,
                 rescheduled: 0,
                 unschedulable: pods,
@@ -409,7 +409,7 @@ impl<'c, 'a> Drain<'c, 'a> {
             queued.at_least.min(pods)
         };
         if rescheduled == pods {
-            return Prediction {
+            return TemplatePrediction {
                 pods,
                 rescheduled,
                 unschedulable: 0,
@@ -433,7 +433,7 @@ impl<'c, 'a> Drain<'c, 'a> {
         } else {
             self.uncertainty(id, preemptor)
         };
-        Prediction {
+        TemplatePrediction {
             pods,
             rescheduled,
             unschedulable,

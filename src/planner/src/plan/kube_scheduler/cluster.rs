@@ -13,7 +13,7 @@ use pooldeck_model::{
 };
 
 use super::{
-    Forecast, NodeFate, Obstacle,
+    DrainForecast, NodeFate, Obstacle,
     drain::Drain,
     lower_bound::{Guarantee, Placements},
     trial,
@@ -204,7 +204,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Predicts the result of draining the named nodes. Unknown names are ignored.
-    pub fn drain(&self, nodes: &[&str], fate: NodeFate) -> Forecast {
+    pub fn drain(&self, nodes: &[&str], fate: NodeFate) -> DrainForecast {
         let mut drain = Drain::new(self, nodes, fate);
         let mut forecast = drain.forecast();
         drain.mark_likely(&mut forecast);
@@ -212,14 +212,14 @@ impl<'a> Cluster<'a> {
     }
 
     /// Predicts where the replacements of the pods on the cordoned `nodes` go while those pods still run.
-    pub fn replace_first(&self, nodes: &[&str]) -> Forecast {
+    pub fn replace_first(&self, nodes: &[&str]) -> DrainForecast {
         let mut drain = Drain::new(self, nodes, NodeFate::Cordoned);
         drain.pods_stay = true;
         drain.forecast()
     }
 
     /// Like [`Self::drain`], but runs no trial placements, so nothing is reported as likely.
-    pub fn drain_bounds(&self, nodes: &[&str], fate: NodeFate) -> Forecast {
+    pub fn drain_bounds(&self, nodes: &[&str], fate: NodeFate) -> DrainForecast {
         Drain::new(self, nodes, fate).forecast()
     }
 

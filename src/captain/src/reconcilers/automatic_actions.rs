@@ -20,7 +20,7 @@ use pooldeck_state::{
     },
 };
 
-use crate::{activity_log, services::automation::Scanner, state::CaptainState};
+use crate::{activity_log, captain_state::CaptainState, services::automation::Scanner};
 
 /// Scans the pools if that is due, and submits the most urgent action.
 pub fn submit_due(
