@@ -51,7 +51,14 @@ fn cli_has_only_registered_and_exempt_commands() {
             others.insert(path);
             continue;
         };
-        let is_shared = |id: &str| id == "output" || spec.flags.split(' ').any(|it| it == id);
+        let shared: Vec<_> = spec.flags.iter().map(|flag| format!("{flag:?}")).collect();
+        let is_shared = |id: &str| {
+            let variant = id.replace('-', "");
+            id == "output"
+                || shared
+                    .iter()
+                    .any(|flag| flag.eq_ignore_ascii_case(&variant))
+        };
         let own = command.get_arguments().map(|it| it.get_id().to_string());
         assert_eq!(
             own.filter(|it| !is_shared(it)).collect::<BTreeSet<_>>(),

@@ -56,7 +56,7 @@ pub use self::{
     prepare::{Preview, Work},
     registry::{find, registry},
     runs::require_no_regression,
-    spec::{Field, FieldKind, InvalidField, Spec, Values},
+    spec::{Field, FieldKind, Impact, InvalidField, Needs, SharedFlag, Spec, Values},
     visibility::Visibility,
 };
 

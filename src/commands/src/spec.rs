@@ -29,12 +29,58 @@ pub struct Spec {
     pub about: &'static str,
     /// The arguments of the example in `--help`.
     pub example: &'static str,
-    /// The CLI's shared flags that the command honours, such as `yes`, separated by spaces.
-    pub flags: &'static str,
+    pub flags: &'static [SharedFlag],
+    pub needs: Needs,
+    pub impact: Impact,
+    /// Its `pool` argument names a pool that does not exist yet.
+    pub names_new_pool: bool,
     /// Describes the current state in a pool's form.
     pub current: Option<fn(&Pool) -> String>,
     augment: fn(clap::Command) -> clap::Command,
     parse: fn(&ArgMatches) -> Result<Parsed, clap::Error>,
+}
+
+/// A flag of the CLI that many commands have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SharedFlag {
+    PlanOnly,
+    Plan,
+    Yes,
+    Confirm,
+    Wait,
+    NoWait,
+    Verbose,
+}
+
+/// What a front end must obtain before it resolves a command's arguments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    /// Not even readable records, so that the emergency stop works with a damaged store.
+    Nothing,
+    /// The stored records, for which no captain has to run.
+    Records,
+    /// The current observations of a captain.
+    Observations,
+    /// Those, and the permission to manage VMs.
+    VmAccess,
+    /// Those, and a current list of Proxmox's hosts and templates.
+    VmCatalog,
+}
+
+impl Needs {
+    pub const fn manages_vms(self) -> bool {
+        matches!(self, Self::VmAccess | Self::VmCatalog)
+    }
+}
+
+/// How much a command can do to a fleet, which decides how the CLI opens the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Impact {
+    Changes,
+    /// It is harmless to another fleet, so a mismatch of the inventory only warns.
+    Harmless,
+    /// Under `--read-only`, it can still answer from the store.
+    ChangesOrReads,
 }
 
 /// An option of a command.
@@ -81,15 +127,25 @@ impl InvalidField {
 impl Spec {
     pub(super) fn new<T: Args + Arguments + 'static>(
         path: &'static str,
-        flags: &'static str,
+        flags: &'static [SharedFlag],
         about: &'static str,
         example: &'static str,
     ) -> Self {
+        // A preview must not rest on stale observations.
+        let needs = if flags.contains(&SharedFlag::PlanOnly) {
+            Needs::Observations
+        } else {
+            Needs::Records
+        };
+
         Self {
             path,
             about,
             example,
             flags,
+            needs,
+            impact: Impact::Changes,
+            names_new_pool: false,
             current: None,
             augment: T::augment_args,
             parse: |matches| Ok(Box::new(T::from_arg_matches(matches)?)),
@@ -99,6 +155,21 @@ impl Spec {
     pub(super) const fn current(self, describe: fn(&Pool) -> String) -> Self {
         Self {
             current: Some(describe),
+            ..self
+        }
+    }
+
+    pub(super) const fn needs(self, needs: Needs) -> Self {
+        Self { needs, ..self }
+    }
+
+    pub(super) const fn impact(self, impact: Impact) -> Self {
+        Self { impact, ..self }
+    }
+
+    pub(super) const fn new_pool(self) -> Self {
+        Self {
+            names_new_pool: true,
             ..self
         }
     }

@@ -38,7 +38,7 @@ impl CommandBody {
 
         // Errors from resolving describe the objects, so hidden ones must not get that far. A new VM
         // is resolved against Proxmox, even if the command names nothing.
-        if spec.path.starts_with("vm ") && !call.visible().is_global() {
+        if spec.needs.manages_vms() && !call.visible().is_global() {
             call.token.require_role(TokenRole::Admin, "manage VMs")?;
         }
         call.authorize().names(&names)?;

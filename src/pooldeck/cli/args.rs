@@ -52,7 +52,7 @@ impl Cli {
             let usage = format!("{} {}", spec.path, spec.example);
             let command = spec
                 .command()
-                .args(flags::named(spec.flags))
+                .args(flags::shared(spec.flags))
                 .after_help(example(usage.trim_end()))
                 .display_order(order);
 

@@ -1,7 +1,7 @@
 //! Runs the commands of the registry: resolves the arguments, previews, confirms and submits.
 
 use pooldeck_client::OpenStore;
-use pooldeck_commands::{Arguments, Intent, Preview, Spec, State};
+use pooldeck_commands::{Arguments, Impact, Intent, Needs, Preview, Spec, State};
 use pooldeck_model::{Diagnostic, ErrorKind, shell};
 use pooldeck_state::{
     run::Run,
@@ -21,22 +21,20 @@ use super::{
 /// Runs a command of the registry. Its arguments resolve either to a request, which is planned and
 /// becomes a run, or to a command for the captain or the store.
 pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments) -> CliResult {
-    if matches!(spec.path, "stop" | "resume") {
+    if spec.needs == Needs::Nothing {
         return stop(ctx, arguments);
     }
 
     let opened = open_for(ctx, spec)?;
 
-    // Settings are previewed from the stored records, which needs no captain.
-    let has_preview = spec.flags.contains("plan-only") && spec.path != "pool set";
-    let mut reader = if has_preview {
-        session::current_state(ctx, &opened)?
-    } else {
+    let mut reader = if spec.needs == Needs::Records {
         SnapshotReader::new(&*opened.store)?
+    } else {
+        session::current_state(ctx, &opened)?
     };
-    if spec.path.starts_with("vm ") {
+    if spec.needs.manages_vms() {
         vm::require_access(&opened)?;
-        if spec.path == "vm create" {
+        if spec.needs == Needs::VmCatalog {
             vm::refresh_catalog(ctx, &opened)?;
         }
         reader.refresh(&*opened.store)?;
@@ -56,12 +54,10 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
 /// Opens the store. Unless the command is harmless, this fails under `--read-only` or with the
 /// inventory of another fleet.
 fn open_for(ctx: &mut CliContext<'_>, spec: &Spec) -> CliResult<OpenStore> {
-    let is_harmless = match spec.path {
-        // These are harmless to another fleet, so a mismatch of the inventory only warns.
-        "server check" | "run pause" => !ctx.global.read_only,
-        // A power status can be read from the store.
-        "server power" => ctx.global.read_only,
-        _ => false,
+    let is_harmless = match spec.impact {
+        Impact::Changes => false,
+        Impact::Harmless => !ctx.global.read_only,
+        Impact::ChangesOrReads => ctx.global.read_only,
     };
 
     if ctx.flags.plan_only || is_harmless {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Args, arg, parser::ValueSource};
+use pooldeck_commands::SharedFlag;
 use pooldeck_model::hint::shell_word;
 use pooldeck_planner::plan::command::PROGRAM;
 
@@ -167,26 +168,19 @@ pub(super) fn has_unused_output(root: &ArgMatches) -> bool {
         && (root.subcommand().is_none() || output_format(leaf(root)).is_none())
 }
 
-/// Returns `--output` and the flags in `names`, which are separated by spaces.
-pub(super) fn named(names: &str) -> Vec<Arg> {
-    let has = |name: &str| names.split(' ').any(|listed| listed == name);
-    let no_wait = if has("wait") {
-        no_wait()
-    } else {
-        arg!(--"no-wait" "Return once the captain has accepted the change")
-    };
-
-    let all = [
-        plan_only(),
-        plan(),
-        yes(),
-        confirm(),
-        wait(),
-        no_wait,
-        verbose(),
-    ];
-    let named = all.into_iter().filter(|flag| has(flag.get_id().as_str()));
-    named.chain([output()]).collect()
+/// Returns the arguments for `flags`, followed by `--output`.
+pub(super) fn shared(flags: &[SharedFlag]) -> Vec<Arg> {
+    let arguments = flags.iter().map(|flag| match flag {
+        SharedFlag::PlanOnly => plan_only(),
+        SharedFlag::Plan => plan(),
+        SharedFlag::Yes => yes(),
+        SharedFlag::Confirm => confirm(),
+        SharedFlag::Wait => wait(),
+        SharedFlag::NoWait if flags.contains(&SharedFlag::Wait) => no_wait(),
+        SharedFlag::NoWait => arg!(--"no-wait" "Return once the captain has accepted the change"),
+        SharedFlag::Verbose => verbose(),
+    });
+    arguments.chain([output()]).collect()
 }
 
 /// Returns `--help` as a global flag. clap's own would be listed above the groups of a command.

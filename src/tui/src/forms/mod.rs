@@ -183,7 +183,7 @@ pub fn all_commands(ctx: &Context, target: &Target) -> Action {
         for builder in builders {
             let spec = builder.spec;
             let mut initial = selection.clone();
-            if names_new_pool(spec) {
+            if spec.names_new_pool {
                 initial.retain(|(id, _)| *id != "pool");
             }
             actions.push(Action::new(spec.path, builder.dialog(ctx, &initial)));
@@ -211,11 +211,6 @@ fn selection_values(ctx: &Context, target: &Target) -> Vec<(&'static str, String
         _ => (),
     }
     values
-}
-
-/// Returns whether the command's `pool` argument names a pool that does not exist yet.
-fn names_new_pool(spec: &Spec) -> bool {
-    matches!(spec.path, "pool create" | "pool adopt")
 }
 
 /// A [`Form`] for one subject, from which its dialog is built.
@@ -514,7 +509,7 @@ fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Ve
     // An arm for one command must precede the arm for the same field of any command.
     match (spec.path, field.id.as_str()) {
         // A restore can recreate a pool that the store does not have.
-        (path, "pool") if names_new_pool(spec) || path == "pool restore" => Vec::new(),
+        (path, "pool") if spec.names_new_pool || path == "pool restore" => Vec::new(),
         (_, "pool") => sorted(snapshot.fleet.pools.keys()),
         ("server move", "to") => sorted(
             snapshot
