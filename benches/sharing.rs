@@ -219,7 +219,7 @@ fn build(teams: &[Team], clock: Clock, store: &dyn Store) -> Result<SimFleet> {
 fn enable_autoscale(store: &dyn Store, keeps_defaults: bool) -> Result<()> {
     let mut commit = Commit::default();
     for mut pool in Snapshot::read(store)?.fleet.pools.into_values() {
-        let settings = &mut pool.automation;
+        let settings = &mut pool.settings.automation;
         settings.autoscale = AutomationMode::Auto;
         if !keeps_defaults {
             settings.scale_down_utilization = 100;

@@ -8,13 +8,14 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    AutomationSettings, Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError, ConnectErrorKind,
-    ExpectedHardware, Facts, FileLocation, FlannelRelease, MachineId, Member, NodeStatus, Pool,
-    Repos, Role, Server, ServerName, ServerStatus, SshAccess, Usage,
+    Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError, ConnectErrorKind, ExpectedHardware,
+    Facts, FileLocation, FlannelRelease, MachineId, Member, NodeStatus, Pool, Repos, Role, Server,
+    ServerName, ServerStatus, SshAccess, Usage,
     cluster::{
         pods::{EvictablePods, NamedPod},
         scheduling::{PodTemplate, Workload},
     },
+    pool::settings::PoolSettings,
     usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
 };
 use pooldeck_state::store::{
@@ -254,13 +255,11 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
-        env: Some("PROD".to_owned()),
-        protected: true,
-        automation: AutomationSettings::default(),
-        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
-        backups: None,
+        settings: PoolSettings {
+            env: Some("PROD".to_owned()),
+            ..PoolSettings::initial(false)
+        },
         scheduling: pooldeck_model::pool::labels::PoolScheduling::default(),
-        usage_label: None,
         security: pooldeck_model::pool::security::PoolSecurity::default(),
         generation: 1,
         members: (0..).zip(names).map(member).collect(),

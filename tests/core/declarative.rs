@@ -264,9 +264,9 @@ fn export_matches_the_pool_and_recreates_it() {
     );
     let state = web(5, &fields);
     let original = &state.fleet.pools["web"];
-    assert_eq!(original.automation.auto_heal, AutomationMode::Off);
+    assert_eq!(original.settings.automation.auto_heal, AutomationMode::Off);
     assert_eq!(
-        BackupSettings::describe(original.backups.as_ref()),
+        BackupSettings::describe(original.settings.backups.as_ref()),
         "every 24h to /srv/backups, keeping 28"
     );
 

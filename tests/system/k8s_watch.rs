@@ -1,14 +1,14 @@
 //! Tests the Kubernetes watch over a tunnel through a real sshd. The lab covers real clusters.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use pooldeck_external::{
     k8s::{ClusterApi, watch::KubeApi},
     ssh::Transport,
 };
 use pooldeck_model::{
-    AutomationSettings, Cni, FlannelRelease, Pool, Repos, Size, pool::labels::PoolScheduling,
+    AutomationSettings, Cni, FlannelRelease, Pool, Repos, Size,
+    pool::{labels::PoolScheduling, settings::PoolSettings},
 };
 use secrecy::SecretString;
 
@@ -44,13 +44,8 @@ async fn watch_reports_closed_ssh_connection() {
         flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
-        env: None,
-        protected: true,
-        automation: AutomationSettings::default(),
-        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
-        backups: None,
+        settings: PoolSettings::initial(false),
         scheduling: PoolScheduling::default(),
-        usage_label: None,
         schedules: BTreeMap::new(),
         adjustment: None,
         security: pooldeck_model::pool::security::PoolSecurity::default(),

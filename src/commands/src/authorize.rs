@@ -203,7 +203,7 @@ impl Authorizer<'_> {
             CommandKind::ReadBackups(BackupQuery::List { pool, location })
                 if self
                     .pool(pool)
-                    .and_then(|pool| pool.backups.as_ref())
+                    .and_then(|pool| pool.settings.backups.as_ref())
                     .is_some_and(|backups| backups.target.destination == *location) =>
             {
                 self.token.require_pool(pool)
@@ -225,7 +225,7 @@ impl Authorizer<'_> {
         // The priority decides which pool gets a spare when several need one.
         let current = self
             .pool(&update.pool)
-            .map_or(0, |pool| pool.automation.priority);
+            .map_or(0, |pool| pool.settings.automation.priority);
         if update.automation.priority.is_some_and(|new| new != current) {
             self.admin("change a pool's priority")?;
         }

@@ -251,19 +251,19 @@ fn preview_pool_update(context: &Context<'_>, update: &PoolUpdate) -> Result<Pre
         .extend(temporary_captain_warning(snapshot, pool, update));
 
     // This comes second, because typing the name replaces the plain confirmation.
-    let removes_safeguard = (update.unprotected && pool.protected)
-        || (update.backups.no_backups && pool.backups.is_some());
+    let removes_safeguard = (update.unprotected && pool.settings.protected)
+        || (update.backups.no_backups && pool.settings.backups.is_some());
     if removes_safeguard && let Some(risk) = update.risk() {
         preview.require_name(&update.pool, &risk);
         preview.warnings.push(risk);
     }
 
     let updated = update.applied_to(pool.clone())?;
-    if updated.backups.is_some() && updated.backups != pool.backups {
+    if updated.settings.backups.is_some() && updated.settings.backups != pool.settings.backups {
         preview.explain(&format!("Backups: {}", updated.describe_backups()));
     }
-    if let Some(window) = &updated.patching.window
-        && updated.patching.window != pool.patching.window
+    if let Some(window) = &updated.settings.patching.window
+        && updated.settings.patching.window != pool.settings.patching.window
     {
         preview.explain(&format!("Maintenance window: {window}"));
     }
@@ -321,9 +321,9 @@ fn temporary_captain_warning(
     update: &PoolUpdate,
 ) -> Option<String> {
     let updated = update.applied_to(pool.clone()).ok()?;
-    let changes_automation = updated.automation != pool.automation
-        || updated.patching.auto_patch != pool.patching.auto_patch
-        || updated.backups != pool.backups
+    let changes_automation = updated.settings.automation != pool.settings.automation
+        || updated.settings.patching.auto_patch != pool.settings.patching.auto_patch
+        || updated.settings.backups != pool.settings.backups
         || updated.schedules != pool.schedules;
     if !updated.needs_captain() || !changes_automation {
         return None;

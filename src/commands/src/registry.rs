@@ -110,7 +110,7 @@ fn commands() -> Vec<Spec> {
 }
 
 fn backups(pool: &Pool) -> String {
-    let schedule = pooldeck_model::BackupSettings::describe(pool.backups.as_ref());
+    let schedule = pooldeck_model::BackupSettings::describe(pool.settings.backups.as_ref());
     format!("scheduled backups {schedule}")
 }
 

@@ -233,7 +233,7 @@ pub(super) fn preview(
         &effective_from,
     ));
 
-    preview.explain(&match pool.automation.autoscale {
+    preview.explain(&match pool.settings.automation.autoscale {
         AutomationMode::Auto => "Outside its schedules, autoscaling sizes the pool.".to_owned(),
         _ if pool.is_resized_by_schedule() => format!(
             "Outside its schedules, the pool returns to {}.",

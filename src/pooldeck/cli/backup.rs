@@ -30,12 +30,14 @@ pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocat
         location.clone()
     } else {
         let stored = opened.snapshot()?.fleet.pools.remove(pool);
-        let settings = stored.and_then(|pool| pool.backups).ok_or_else(|| {
-            CliError::usage(
-                format!("pool \"{pool}\" has no backup destination"),
-                "pass `--from` with a directory or s3://BUCKET/PREFIX",
-            )
-        })?;
+        let settings = stored
+            .and_then(|pool| pool.settings.backups)
+            .ok_or_else(|| {
+                CliError::usage(
+                    format!("pool \"{pool}\" has no backup destination"),
+                    "pass `--from` with a directory or s3://BUCKET/PREFIX",
+                )
+            })?;
         settings.target.destination
     };
 

@@ -94,7 +94,7 @@ pub fn explain_settings(
         return Ok(());
     }
 
-    let settings = &pool.automation;
+    let settings = &pool.settings.automation;
     let without_bmc = pool
         .with_role(Role::Worker)
         .filter(|(name, _)| {

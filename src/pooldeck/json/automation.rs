@@ -76,7 +76,7 @@ impl DecisionJson {
 impl AutomationJson {
     /// Combines a pool's automation settings with the captain's current decisions about it.
     pub fn new(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Self {
-        let settings = &pool.automation;
+        let settings = &pool.settings.automation;
         let (min_cores, min_memory) = settings.min.constraints();
         let (max_cores, max_memory) = settings.max.constraints();
 

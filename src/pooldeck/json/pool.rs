@@ -240,9 +240,9 @@ impl PoolDetailJson {
             etcd: row.etcd.as_ref().map(|etcd| EtcdJson::new(etcd, pool)),
             faults: status.faults_of(row).map(Into::into).collect(),
             usage_label: pool.usage_label().to_owned(),
-            patching: PatchingUpdate::to(&pool.patching),
+            patching: PatchingUpdate::to(&pool.settings.patching),
             upgrades: AvailableUpgrades::new(&status.snapshot, pool),
-            protected: pool.protected,
+            protected: pool.settings.protected,
             hardened: if pool.security.is_unverified {
                 None
             } else {
@@ -393,7 +393,7 @@ struct BackupScheduleJson {
 impl BackupScheduleJson {
     /// Returns `None` if the pool has no backup schedule.
     fn new(status: &FleetStatus, pool: &Pool) -> Option<Self> {
-        let settings = pool.backups.as_ref()?;
+        let settings = pool.settings.backups.as_ref()?;
         let schedule = backups::schedule(&status.snapshot, pool);
         let recipients = settings.target.recipients.iter();
 

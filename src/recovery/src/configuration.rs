@@ -11,8 +11,7 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    AutomationSettings, BackupSettings, FleetSettings, MachineId, PendingCleanup, Pool, PoolName,
-    Server, ServerName,
+    FleetSettings, MachineId, PendingCleanup, Pool, PoolName, Server, ServerName,
     addon::AddonCatalog,
     auth::{
         access::GrantRecord,
@@ -29,9 +28,9 @@ use pooldeck_model::{
     },
     name::{ScheduleName, TokenName},
     pool::{
-        patching::PatchingSettings,
         schedule::Schedule,
         security::PoolSecurity,
+        settings::PoolSettings,
         target::{Adjustment, AdjustmentKind},
     },
     text::json_bytes,
@@ -124,12 +123,8 @@ impl ServerHistory {
 /// The fields of a [`Pool`] that `pool set` changes, and its security settings and schedules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolConfiguration {
-    env: Option<String>,
-    protected: bool,
-    automation: AutomationSettings,
-    patching: PatchingSettings,
-    backups: Option<BackupSettings>,
-    usage_label: Option<String>,
+    #[serde(flatten)]
+    settings: PoolSettings,
     #[serde(default)]
     security: PoolSecurity,
     #[serde(default, deserialize_with = "valid_schedules")]
@@ -251,12 +246,7 @@ impl Configuration {
 impl PoolConfiguration {
     fn of(pool: &Pool) -> Self {
         Self {
-            env: pool.env.clone(),
-            protected: pool.protected,
-            automation: pool.automation,
-            patching: pool.patching.clone(),
-            backups: pool.backups.clone(),
-            usage_label: pool.usage_label.clone(),
+            settings: pool.settings.clone(),
             security: pool.security.clone(),
             schedules: pool.schedules.clone(),
             adjustment: pool.adjustment.clone(),
@@ -270,12 +260,7 @@ impl PoolConfiguration {
 
         // A destructuring assignment to `pool`, so that no field of `self` can be forgotten.
         Self {
-            env: pool.env,
-            protected: pool.protected,
-            automation: pool.automation,
-            patching: pool.patching,
-            backups: pool.backups,
-            usage_label: pool.usage_label,
+            settings: pool.settings,
             security: pool.security,
             schedules: pool.schedules,
             adjustment: pool.adjustment,
@@ -339,6 +324,7 @@ impl SavedConfiguration {
 
 #[cfg(test)]
 mod tests {
+    use pooldeck_model::{AutomationSettings, pool::patching::PatchingSettings};
     use pooldeck_state::store::memory::MemoryStore;
     use serde_json::json;
 

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use pooldeck_model::{
-    AutomationMode, AutomationSettings, Cni, Endpoint, Epoch, Facts, Maintenance, Member,
-    PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName, Size,
+    AutomationMode, Cni, Endpoint, Epoch, Facts, Maintenance, Member, PendingCleanup, Pool,
+    PoolName, Quarantine, Role, RunId, ServerName, Size,
     addon::{self, AddonCatalog, Addons},
-    pool::{patching::PatchingSettings, security::PoolSecurity},
+    pool::{security::PoolSecurity, settings::PoolSettings},
     shell,
 };
 use pooldeck_planner::{ops::Create, plan::procedures::control_planes::CONTROL_PLANES};
@@ -171,7 +171,7 @@ impl Recovery {
             }
 
             // A quota that limited the pool may have been lost.
-            let autoscale = &mut recovered.pool.automation.autoscale;
+            let autoscale = &mut recovered.pool.settings.automation.autoscale;
             if saved.configuration.quotas.is_none() && *autoscale == AutomationMode::Auto {
                 *autoscale = AutomationMode::Propose;
             }
@@ -489,12 +489,10 @@ impl<'a> PoolEvidence<'a> {
             // Packages run as root on every server that joins later, so the repository settings
             // must come from the inventory.
             repos: control_plane.server.repos.clone(),
-            env: self.backup.and_then(|backup| backup.env.clone()),
-            protected: true,
-            automation: AutomationSettings::initial(adopted),
-            patching: PatchingSettings::default(),
-            backups: None,
-            usage_label: None,
+            settings: PoolSettings {
+                env: self.backup.and_then(|backup| backup.env.clone()),
+                ..PoolSettings::initial(adopted)
+            },
             schedules: BTreeMap::new(),
             adjustment: None,
             security: PoolSecurity::UNKNOWN,

@@ -144,7 +144,7 @@ impl BackupPool {
             desired: pool.desired,
             control_planes: pool.control_planes,
             scheduling: pool.scheduling.clone(),
-            env: pool.env.clone(),
+            env: pool.settings.env.clone(),
             settings: ClusterSettings {
                 version: pool.version.clone(),
                 pod_cidr: pool.pod_cidr,

@@ -335,7 +335,7 @@ proptest! {
         }
         for recovered in recovery.pools.values() {
             prop_assert!(recovered.pool.with_role(Role::ControlPlane).next().is_some());
-            prop_assert!(recovered.pool.protected && recovered.size_inferred);
+            prop_assert!(recovered.pool.settings.protected && recovered.size_inferred);
             prop_assert_eq!(recovered.pool.desired.minimum(), recovered.pool.installed_capacity());
         }
     }

@@ -139,8 +139,8 @@ fn snapshot(
     }
 
     let cluster = world.clusters.get(&id)?;
-    let mut status = status(cluster, pool.patching.replace_first, world.now());
-    for pod in cluster.awaited_pods(&pool.patching.wait_for) {
+    let mut status = status(cluster, pool.settings.patching.replace_first, world.now());
+    for pod in cluster.awaited_pods(&pool.settings.patching.wait_for) {
         let node = pod
             .node
             .as_ref()

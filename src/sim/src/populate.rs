@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use ipnet::Ipv4Net;
 use jiff::SignedDuration;
 use pooldeck_model::{
-    AutomationSettings, Bytes, Capacity, Claim, Cni, FlannelRelease, FleetId, Member, Pool,
-    PoolName, Repos, Role, ServerName,
+    Bytes, Capacity, Claim, Cni, FlannelRelease, FleetId, Member, Pool, PoolName, Repos, Role,
+    ServerName,
     addon::{AddonCatalog, AddonName, InstalledAddon},
-    pool::{labels::PoolScheduling, release::DEFAULT_VERSION},
+    pool::{labels::PoolScheduling, release::DEFAULT_VERSION, settings::PoolSettings},
 };
 use pooldeck_planner::plan::config::flannel;
 use pooldeck_state::store::{
@@ -125,8 +125,8 @@ pub(crate) fn generate_pools(
         };
 
         let mut pool = pool(sim_fleet, name, number, control_plane, &workers);
-        pool.env = template.env.map(str::to_owned);
-        pool.protected = template.protected;
+        pool.settings.env = template.env.map(str::to_owned);
+        pool.settings.protected = template.protected;
         let addons = template
             .addons
             .iter()
@@ -190,13 +190,8 @@ fn pool(
         flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
-        env: None,
-        protected: true,
-        automation: AutomationSettings::default(),
-        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
-        backups: None,
+        settings: PoolSettings::initial(false),
         scheduling: PoolScheduling::default(),
-        usage_label: None,
         schedules: BTreeMap::new(),
         adjustment: None,
         security: pooldeck_model::pool::security::PoolSecurity {
@@ -377,7 +372,7 @@ fn install_member(
         since: now - SignedDuration::from_hours(24 * (30 + age)),
     });
     disk.etcd = member.role == Role::ControlPlane;
-    if pool.env.is_some() && disk.etcd {
+    if pool.settings.env.is_some() && disk.etcd {
         disk.record_backup(now - SignedDuration::from_hours(3));
     }
 

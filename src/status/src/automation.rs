@@ -69,8 +69,8 @@ fn decision_fields(
 
 /// Returns labelled lines with the settings and decisions of a pool.
 pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
-    let settings = &pool.automation;
-    let patching = &pool.patching;
+    let settings = &pool.settings.automation;
+    let patching = &pool.settings.patching;
     let automations = [
         ("Auto-heal", Automation::AutoHeal, settings.describe_heal()),
         (
@@ -113,6 +113,6 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
     if !patching.replace_first || patching.protect_empty_dirs {
         fields.push(("Drains", patching.describe_drains()));
     }
-    fields.push(("Priority", pool.automation.priority.to_string()));
+    fields.push(("Priority", pool.settings.automation.priority.to_string()));
     fields
 }

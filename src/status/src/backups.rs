@@ -16,7 +16,7 @@ const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
 /// Returns the status of the pool's current schedule, once a captain has reported it.
 pub fn schedule<'a>(snapshot: &'a Snapshot, pool: &Pool) -> Option<&'a ScheduleStatus> {
     let status = snapshot.captain.as_ref()?.backups.get(&pool.name)?;
-    (status.target == pool.backups.as_ref()?.target).then_some(status)
+    (status.target == pool.settings.backups.as_ref()?.target).then_some(status)
 }
 
 /// A finished `pool restore --verify-only`.
@@ -79,7 +79,7 @@ pub(super) fn has_failed(snapshot: &Snapshot, pool: &Pool) -> bool {
 /// A single failure is tolerated once the schedule has worked, because the next attempt follows
 /// within minutes.
 pub(super) fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Problem> {
-    let every = pool.backups.as_ref()?.every;
+    let every = pool.settings.backups.as_ref()?.every;
     let status = schedule(snapshot, pool)?;
 
     let age = now.duration_since(status.last.as_ref().map_or(status.since, |last| last.at));

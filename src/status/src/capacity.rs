@@ -207,7 +207,7 @@ fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<
         }
     }
 
-    if let Some(window) = pool.patching.window.clone() {
+    if let Some(window) = pool.settings.patching.window.clone() {
         let schedule = Schedule {
             during: Some(window),
             ..Schedule::default()

@@ -316,7 +316,7 @@ pub fn pool_state(
     }
 
     let mut last_backup = describe_backup(&row.backup, verbose, now);
-    if pool.backups.is_none() && !matches!(row.backup, BackupStatus::Unknown) {
+    if pool.settings.backups.is_none() && !matches!(row.backup, BackupStatus::Unknown) {
         last_backup.push_str("; scheduled backups are off");
     }
     fields.push(("Last backup", last_backup));
@@ -378,7 +378,7 @@ fn describe_backup(backup: &BackupStatus, verbose: bool, now: Timestamp) -> Stri
 /// Describes a pool's settings, and when its certificates expire.
 pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Field> {
     let mut fields = vec![
-        ("Environment", or_dash(pool.env.as_ref())),
+        ("Environment", or_dash(pool.settings.env.as_ref())),
         (
             "Endpoint",
             format!("{} ({})", pool.api(), pool.endpoint.label()),
@@ -388,14 +388,17 @@ pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fi
         ("Service CIDR", pool.service_cidr.to_string()),
         (
             "Protected",
-            if pool.protected { "yes" } else { "no" }.to_owned(),
+            if pool.settings.protected { "yes" } else { "no" }.to_owned(),
         ),
         ("Hardened", pool.security.describe_hardened().to_owned()),
         ("Sign-on", pool.security.describe_oidc()),
         ("Usage label", pool.usage_label().to_owned()),
-        ("Backups", BackupSettings::describe(pool.backups.as_ref())),
+        (
+            "Backups",
+            BackupSettings::describe(pool.settings.backups.as_ref()),
+        ),
     ];
-    if let Some(backups) = &pool.backups {
+    if let Some(backups) = &pool.settings.backups {
         fields.push(("Backup keys", backups.target.describe_keys()));
     }
     if pool.adopted {

@@ -312,7 +312,7 @@ impl PoolRow {
         } = PoolResources::of(snapshot, pool, recent, now);
         Self {
             name: pool.name.clone(),
-            env: pool.env.clone(),
+            env: pool.settings.env.clone(),
             health: state.health(),
             state,
             activity: run.map(|run| PoolActivity::of(snapshot, run)),

@@ -172,7 +172,7 @@ fn member_warnings(snapshot: &Snapshot, pool: &Pool, name: &ServerName) -> Vec<S
         pool.name
     )];
 
-    let settings = &pool.automation;
+    let settings = &pool.settings.automation;
     if settings.auto_heal == AutomationMode::Auto
         && pool.members[name].role == Role::Worker
         && !snapshot.fleet.maintenance_windows.contains_key(name)

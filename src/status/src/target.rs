@@ -56,7 +56,7 @@ pub fn reasons(pool: &Pool, now: Timestamp) -> Vec<SizeReason> {
             add(Schedule, format!("it had {size} before its schedule"), None);
         }
     } else if pool.adjustment.is_some() {
-        let text = match pool.automation.autoscale {
+        let text = match pool.settings.automation.autoscale {
             AutomationMode::Auto => format!("autoscaling has set it to {size}"),
             _ => format!("autoscaling left it at {size}"),
         };

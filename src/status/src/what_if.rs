@@ -227,8 +227,8 @@ impl WhatIf {
         // Pools get spares by descending priority. Those with auto-heal off come last.
         let mut by_priority: Vec<_> = fleet.pools.values().collect();
         by_priority.sort_by_key(|pool| {
-            let is_off = pool.automation.auto_heal == AutomationMode::Off;
-            (is_off, Reverse(pool.automation.priority))
+            let is_off = pool.settings.automation.auto_heal == AutomationMode::Off;
+            (is_off, Reverse(pool.settings.automation.priority))
         });
 
         let mut pools = Vec::new();
@@ -748,7 +748,7 @@ impl Healer<'_> {
         workers: &[&ServerName],
     ) -> Option<String> {
         // If auto-heal is off, the inhibitor below gives that as the reason.
-        let mode = pool.automation.auto_heal;
+        let mode = pool.settings.automation.auto_heal;
         if mode != AutomationMode::Off {
             if let Some(reason) = self.halted {
                 return Some(reason.to_owned());

@@ -465,7 +465,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
 
 /// Returns the form that verifies the latest backup, if the pool has a backup schedule.
 fn test_backup(ctx: &Context, pool: &Pool) -> Option<Action> {
-    let backups = pool.backups.as_ref()?;
+    let backups = pool.settings.backups.as_ref()?;
     let fixed = [
         ("pool", pool.name.to_string()),
         ("from", backups.target.destination.to_string()),
@@ -501,7 +501,7 @@ fn inspect_pool(name: &PoolName) -> [Action; 3] {
 
 fn toggle_protection(ctx: &Context, pool: &Pool) -> Action {
     let name = &pool.name;
-    let (verb, text) = if pool.protected {
+    let (verb, text) = if pool.settings.protected {
         ("Unprotect", "")
     } else {
         (
@@ -510,7 +510,7 @@ fn toggle_protection(ctx: &Context, pool: &Pool) -> Action {
         )
     };
 
-    let update = Box::new(PoolUpdate::protect(name.clone(), !pool.protected));
+    let update = Box::new(PoolUpdate::protect(name.clone(), !pool.settings.protected));
     let command = CommandKind::SetPool(update);
     Action::command(ctx, format!("{verb} {name}"), text, command)
 }

@@ -18,7 +18,10 @@ pub fn field_label() -> &'static str {
 
 /// Returns the dialog if `values` start a backup schedule for `pool` without a key.
 pub fn dialog_if_missing(pool: &Pool, values: &Values) -> Option<Dialog> {
-    if pool.backups.is_some() || !values.contains_key("backup_to") || values.contains_key(FIELD) {
+    if pool.settings.backups.is_some()
+        || !values.contains_key("backup_to")
+        || values.contains_key(FIELD)
+    {
         return None;
     }
 

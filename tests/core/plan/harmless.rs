@@ -140,7 +140,7 @@ fn drain_gets_the_pools_rule_for_empty_dirs() {
     assert_eq!(drain_variable(&removal(&fixture), VARIABLE), None);
 
     let pool = fixture.fleet.pools.get_mut("web").unwrap();
-    pool.patching.protect_empty_dirs = true;
+    pool.settings.patching.protect_empty_dirs = true;
     assert_eq!(drain_variable(&removal(&fixture), VARIABLE).unwrap(), "1");
 }
 

@@ -23,7 +23,13 @@ fn fleet() -> TestFleet {
     let mut fixture = fleet_of((1..=9).map(|number| server(&format!("s0{number}")).size(8, 32)))
         .pool("web", "s01", &WORKERS)
         .pool("batch", "s07", &["s08"]);
-    fixture.fleet.pools.get_mut("web").unwrap().protected = false;
+    fixture
+        .fleet
+        .pools
+        .get_mut("web")
+        .unwrap()
+        .settings
+        .protected = false;
     fixture
 }
 

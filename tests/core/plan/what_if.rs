@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pooldeck_model::{
     AutomationMode, Bytes, Capacity, Endpoint, ErrorKind, Pool, Role, auth::quota::Quota,
-    cluster::control_plane::Inspection,
+    cluster::control_plane::Inspection, pool::settings::PoolSettings,
 };
 use pooldeck_state::store::{memory::MemoryStore, snapshot::Snapshot};
 use pooldeck_status::{
@@ -61,7 +61,10 @@ fn zoned(zones: &str) -> TestFleet {
     }
     *pool = Pool {
         control_planes: 3,
-        env: Some("Prod".to_owned()),
+        settings: PoolSettings {
+            env: Some("Prod".to_owned()),
+            ..PoolSettings::initial(false)
+        },
         ..pool.clone()
     };
     let cluster = fixture.observed.pools.get_mut("web").unwrap();
@@ -217,7 +220,7 @@ fn production_pool_that_one_zone_takes_down_raises_an_alert() {
         let survives = format!("any one server; losing r1 {outage}");
         let alert = format!("{cause} {outage}");
         assert_eq!(resilience(&fixture), (survives.clone(), Some(alert)));
-        fixture.fleet.pools.get_mut("web").unwrap().env = None;
+        fixture.fleet.pools.get_mut("web").unwrap().settings.env = None;
         assert_eq!(resilience(&fixture), (survives, None));
     }
 }
@@ -247,6 +250,7 @@ fn auto_heal_is_not_promised_beyond_its_hourly_limit() {
         .pools
         .get_mut("web")
         .unwrap()
+        .settings
         .automation
         .auto_heal = AutomationMode::Auto;
     let reason = |fixture: &TestFleet| predict(fixture, "w4").healing.unwrap().manual_because;

@@ -10,6 +10,7 @@ use pooldeck_external::k8s::watch::stream_snapshots;
 use pooldeck_model::{
     ClusterStatus, ErrorKind, Pool,
     cluster::pool_usage::{Groups, Metric, UsageSample},
+    pool::settings::PoolSettings,
 };
 use pooldeck_sim::{Clock, fleet, populate::populate};
 use pooldeck_state::store::memory::MemoryStore;
@@ -106,7 +107,10 @@ fn pool() -> Pool {
     let mut fleet = fleet::generate(12, 3, clock).unwrap();
     let pools = populate(&mut fleet, &MemoryStore::new().unwrap()).unwrap();
     Pool {
-        usage_label: Some("owner".to_owned()),
+        settings: PoolSettings {
+            usage_label: Some("owner".to_owned()),
+            ..PoolSettings::initial(false)
+        },
         ..pools[0].clone()
     }
 }

@@ -143,7 +143,7 @@ impl World {
                 &workers.each_ref().map(String::as_str),
             );
 
-            let settings = &mut state.fleet.pools.get_mut(name).unwrap().automation;
+            let settings = &mut state.fleet.pools.get_mut(name).unwrap().settings.automation;
             settings.priority = layout.priorities[index].into();
             settings.auto_heal = AutomationMode::Off;
         }

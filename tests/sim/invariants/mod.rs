@@ -704,7 +704,7 @@ impl InvariantChecker {
             && run
                 .progress()
                 .any(|(other, progress)| other.evicts() && progress.last_error.is_some());
-        if !pool.patching.gates.is_empty() && !plan.destroys_pool() && !is_repeated {
+        if !pool.settings.patching.gates.is_empty() && !plan.destroys_pool() && !is_repeated {
             let closed_at = view.sim.cluster(pool.name.as_str(), |it| {
                 it.closed_gates.values().min().copied()
             });
@@ -728,7 +728,9 @@ impl InvariantChecker {
 
     fn check_automatic_run(&self, view: &CheckContext<'_>, run: &Run, automation: Automation) {
         let (fleet, plan, now) = (&view.snapshot.fleet, run.plan(), run.record.accepted);
-        let settings = fleet.pools[plan.request.pool().unwrap()].automation;
+        let settings = fleet.pools[plan.request.pool().unwrap()]
+            .settings
+            .automation;
         let require = |invariant, holds, text: &str| {
             self.require(invariant, view.violations, holds, || {
                 format!("{}: {text}", plan.summary.title)
@@ -743,7 +745,7 @@ impl InvariantChecker {
         };
         limit(view.snapshot.stop.is_none(), "started despite the stop");
         if automation == Automation::AutoPatch {
-            let patching = &fleet.pools[plan.request.pool().unwrap()].patching;
+            let patching = &fleet.pools[plan.request.pool().unwrap()].settings.patching;
             limit(patching.auto_patch == AutomationMode::Auto, "wrong mode");
             let window = patching.window.as_ref().map(|it| it.next(now).unwrap());
             let is_open =

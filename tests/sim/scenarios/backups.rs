@@ -526,7 +526,7 @@ async fn schedule_with_a_missing_directory_is_rejected() {
 
     let result = try_schedule(&site, &dir, "web").await;
     assert!(matches!(result, CommandResult::Rejected(_)), "{result:?}");
-    assert_eq!(site.pool("web").unwrap().backups, None);
+    assert_eq!(site.pool("web").unwrap().settings.backups, None);
 }
 
 #[tokio::test(start_paused = true)]

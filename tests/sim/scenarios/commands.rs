@@ -36,7 +36,7 @@ async fn unprotect_requires_typed_pool_name() {
                 .typed(typed.map(str::to_owned)),
         )
     };
-    let is_protected = || site.pool("web").unwrap().protected;
+    let is_protected = || site.pool("web").unwrap().settings.protected;
     assert!(is_protected());
     assert_rejected(
         &protect("web", false, None).await,
@@ -264,7 +264,7 @@ async fn delayed_settings_command_keeps_a_later_change() {
     .unwrap();
     site.captain();
     site.submit(CommandKind::SetPool(Box::new(renewal))).await;
-    let settings = site.pool("web").unwrap().automation;
+    let settings = site.pool("web").unwrap().settings.automation;
     assert_eq!(
         (settings.auto_heal, settings.renew_certs),
         (AutomationMode::Off, AutomationMode::Auto)

@@ -229,7 +229,7 @@ async fn alert_for_one_control_plane_lasts_until_the_others_have_joined() {
     let _captain = site.captain();
     let is_at_risk = || {
         let mut snapshot = site.snapshot();
-        snapshot.fleet.pools.get_mut("web").unwrap().env = Some("prod".to_owned());
+        snapshot.fleet.pools.get_mut("web").unwrap().settings.env = Some("prod".to_owned());
         for (name, server) in &mut snapshot.fleet.servers {
             server.zone = Some(name.to_string());
         }

@@ -116,7 +116,7 @@ async fn next_batch_waits_for_a_workload_until_it_is_forced() {
     let reply = site.run(run).held_step(&server).unwrap().force();
     let typed = site
         .run(run)
-        .force_confirmation(&server, site.pool(POOL).unwrap().protected);
+        .force_confirmation(&server, site.pool(POOL).unwrap().settings.protected);
     site.submit(CommandKind::Decide(AnswerRequest { run, server, reply }).typed(Some(typed)))
         .await;
     site.submit(CommandKind::Resume(run)).await;

@@ -273,7 +273,7 @@ async fn timed_out_drain_can_be_resolved_or_cancelled() {
         let overrides = site.run(run).blocked_drain(worker).unwrap().overrides();
         if force {
             let reply = Reply::Force(overrides);
-            let protected = site.pool("web").unwrap().protected;
+            let protected = site.pool("web").unwrap().settings.protected;
             let typed = Some(site.run(run).force_confirmation(worker, protected));
             site.submit(
                 CommandKind::Decide(AnswerRequest {

@@ -348,8 +348,9 @@ async fn collection_is_read_only_and_nonempty_store_is_detected() {
     for (name, recovered) in &rebuilt.pools {
         let original = &fleet.pools[name];
         assert_eq!(recovered.pool.members, original.members, "{name}");
-        let settings =
-            |pool: &pooldeck_model::Pool| (pool.desired, pool.env.clone(), pool.repos.clone());
+        let settings = |pool: &pooldeck_model::Pool| {
+            (pool.desired, pool.settings.env.clone(), pool.repos.clone())
+        };
         assert_eq!(settings(&recovered.pool), settings(original), "{name}");
     }
     assert!(
@@ -579,8 +580,8 @@ async fn server_cannot_supply_the_backup_of_another_pool() {
         assert!(web.members.contains_key(&evidence.backups["web"].server));
         let recovered = &rebuilt.pools["web"].pool;
         assert_eq!(
-            (&recovered.env, &recovered.members),
-            (&web.env, &web.members)
+            (&recovered.settings.env, &recovered.members),
+            (&web.settings.env, &web.members)
         );
     }
 }

@@ -155,7 +155,7 @@ async fn move_reserves_the_server_and_both_pools_throughout() {
         .await;
     assert_eq!(site.wait_for_outcome(next).await, Outcome::Succeeded);
     let pool = site.pool("fast").unwrap();
-    assert!(pool.members.contains_key(&server) && !pool.protected);
+    assert!(pool.members.contains_key(&server) && !pool.settings.protected);
     site.assert_consistent();
     captain.abort();
 }

@@ -84,8 +84,8 @@ impl TestSite {
     /// Changes the settings directly in the store, as `pool set` does.
     pub fn configure(&self, pool: &str, change: impl FnOnce(&mut AutomationSettings)) {
         let mut pool = self.store.with(|it| it.fleet.pools[pool].clone());
-        change(&mut pool.automation);
-        pool.automation.validate().unwrap();
+        change(&mut pool.settings.automation);
+        pool.settings.automation.validate().unwrap();
         self.write(key::pool(&pool.name), &pool);
     }
 

@@ -575,7 +575,7 @@ fn quota_outlives_its_tokens_and_stays_visible() {
         assert_eq!(api.fleet.run(&format!("token revoke {name} --yes")).code, 0);
     }
 
-    let automation = api.snapshot().fleet.pools["other"].automation;
+    let automation = api.snapshot().fleet.pools["other"].settings.automation;
     assert_eq!(automation.autoscale, AutomationMode::Auto);
     for (line, expected) in [
         ("token list", "(revoked)"),
@@ -651,12 +651,12 @@ fn commands_are_previewed_confirmed_and_authorized() {
         "{preview}"
     );
     assert_eq!(send(json!({"command": unprotect})).0, 409);
-    assert!(api.snapshot().fleet.pools["other"].protected);
+    assert!(api.snapshot().fleet.pools["other"].settings.protected);
     assert_eq!(
         send(json!({"command": unprotect, "confirm": "other"})).0,
         200
     );
-    assert!(!api.snapshot().fleet.pools["other"].protected);
+    assert!(!api.snapshot().fleet.pools["other"].settings.protected);
     for (command, expected) in [
         (json!({"operation": "stop"}), 403),
         (

@@ -80,7 +80,7 @@ fn every_format_keeps_its_records_and_finishes_its_open_run() {
         let snapshot = Snapshot::read(&store.open()).unwrap();
         let (fleet, web) = (&snapshot.fleet, &snapshot.fleet.pools["web"]);
         assert_eq!(fleet.settings.reserve_spares, 2);
-        assert!(web.backups.is_some() && web.patching.window.is_some());
+        assert!(web.settings.backups.is_some() && web.settings.patching.window.is_some());
         let counts = [
             fleet.addons.custom.len(),
             snapshot.tokens.len(),

@@ -50,7 +50,13 @@ fn confirmation_of_a_backup_schedule_shows_its_settings() {
             destination: "/backups".parse().unwrap(),
             recipients: vec![BACKUP_KEY.parse().unwrap()],
         };
-        snapshot.fleet.pools.get_mut("web").unwrap().backups = Some(BackupSettings::new(target));
+        snapshot
+            .fleet
+            .pools
+            .get_mut("web")
+            .unwrap()
+            .settings
+            .backups = Some(BackupSettings::new(target));
     });
     Driver::on(status, "jj")
         .choose("Schedule backups of web")
@@ -68,7 +74,7 @@ fn turning_backups_off_needs_the_pool_name() {
             destination: "/backups".parse().unwrap(),
             recipients: Vec::new(),
         };
-        it.fleet.pools.get_mut("web").unwrap().backups = Some(BackupSettings::new(target));
+        it.fleet.pools.get_mut("web").unwrap().settings.backups = Some(BackupSettings::new(target));
     });
     let mut ui = Driver::on(status, "jj");
     ui.choose("Schedule backups of web")

@@ -82,6 +82,7 @@ fn resize_under_autoscaling_is_a_risk_that_can_be_held() {
             .pools
             .get_mut("web")
             .unwrap()
+            .settings
             .automation
             .autoscale = AutomationMode::Auto;
     });
@@ -108,7 +109,13 @@ fn pause_offers_to_finish_the_current_servers_first() {
 fn refused_review_is_planned_again_after_its_remedy() {
     let with_minimum = |cores| {
         fixture::changed(|snapshot| {
-            let automation = &mut snapshot.fleet.pools.get_mut("web").unwrap().automation;
+            let automation = &mut snapshot
+                .fleet
+                .pools
+                .get_mut("web")
+                .unwrap()
+                .settings
+                .automation;
             (automation.autoscale, automation.min.cores) = (AutomationMode::Auto, cores);
             automation.max.cores = 500;
         })
@@ -166,7 +173,13 @@ fn backup_alert_does_not_clear_when_backups_are_only_scheduled() {
             destination: "/backups".parse().unwrap(),
             recipients: Vec::new(),
         };
-        snapshot.fleet.pools.get_mut("lab").unwrap().backups = Some(BackupSettings::new(target));
+        snapshot
+            .fleet
+            .pools
+            .get_mut("lab")
+            .unwrap()
+            .settings
+            .backups = Some(BackupSettings::new(target));
     });
     Driver::on(fixture::changed(neglect), "4 /lab/backup Enter")
         .shows("Never backed up")
@@ -180,7 +193,7 @@ fn alert_for_a_single_control_plane_adds_two_more() {
     let production = |has_endpoint: bool| {
         fixture::changed(|snapshot| {
             let pool = snapshot.fleet.pools.get_mut("lab").unwrap();
-            pool.env = Some("prod".to_owned());
+            pool.settings.env = Some("prod".to_owned());
             if !has_endpoint {
                 pool.endpoint = Endpoint::Direct(pool.members["s19"].address);
             }

@@ -53,8 +53,8 @@ impl WatchSettings {
     fn of(pool: &Pool) -> Self {
         Self {
             usage_label: pool.usage_label().to_owned(),
-            wait_for: pool.patching.wait_for.clone(),
-            protect_empty_dirs: pool.patching.protect_empty_dirs,
+            wait_for: pool.settings.patching.wait_for.clone(),
+            protect_empty_dirs: pool.settings.patching.protect_empty_dirs,
         }
     }
 }

@@ -67,7 +67,7 @@ impl ObjectInspection {
         Self {
             api,
             control_planes: control_planes.collect(),
-            gates: pool.patching.gates.clone(),
+            gates: pool.settings.patching.gates.clone(),
             workloads: keys
                 .filter_map(|key| Workload::from_key(key))
                 .take(MAX_WORKLOADS)

@@ -174,7 +174,7 @@ fn is_due(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) 
         return false;
     }
 
-    let has_settled = pool.patching.auto_patch != AutomationMode::Off
+    let has_settled = pool.settings.patching.auto_patch != AutomationMode::Off
         || now.duration_since(*released.unwrap_or(&state.started_at)) >= SETTLE_TIME
         || (released.is_none() && status.packages.is_some());
     let Some(report) = &status.packages else {

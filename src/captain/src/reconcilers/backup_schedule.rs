@@ -118,7 +118,7 @@ impl BackupSchedule {
 
         self.status.retain(|name, status| {
             let pool = snapshot.fleet.pools.get(name);
-            let Some(settings) = pool.and_then(|pool| pool.backups.as_ref()) else {
+            let Some(settings) = pool.and_then(|pool| pool.settings.backups.as_ref()) else {
                 return false;
             };
 
@@ -183,7 +183,7 @@ impl BackupSchedule {
             .count();
 
         for pool in snapshot.fleet.pools.values() {
-            let Some(settings) = &pool.backups else {
+            let Some(settings) = &pool.settings.backups else {
                 continue;
             };
 

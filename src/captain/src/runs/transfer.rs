@@ -65,7 +65,7 @@ pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> BackupRetentio
         .pool()
         .and_then(|name| state.snapshot.fleet.pools.get(name));
     let keep = if let Some(Transfer::Store(target)) = step.policy.transfer.as_deref()
-        && let Some(settings) = pool.and_then(|pool| pool.backups.as_ref())
+        && let Some(settings) = pool.and_then(|pool| pool.settings.backups.as_ref())
         && target.destination == settings.target.destination
     {
         Some(settings.keep)

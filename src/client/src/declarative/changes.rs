@@ -106,9 +106,9 @@ impl Difference {
     pub fn of_settings(current: &Pool, desired: &Pool) -> Vec<Self> {
         let both = [current, desired];
         let general = both.map(general_settings);
-        let automation = both.map(|pool| AutomationUpdate::between(None, pool.automation));
-        let patching = both.map(|pool| PatchingUpdate::to(&pool.patching));
-        let backups = both.map(|pool| BackupSpec::from(pool.backups.as_ref()));
+        let automation = both.map(|pool| AutomationUpdate::between(None, pool.settings.automation));
+        let patching = both.map(|pool| PatchingUpdate::to(&pool.settings.patching));
+        let backups = both.map(|pool| BackupSpec::from(pool.settings.backups.as_ref()));
 
         [
             differing_fields("pool", &general),
@@ -504,7 +504,12 @@ impl Comparison<'_> {
     /// Returns a note if something other than the file decides the pool's size at present.
     fn unmanaged_size_note(&self, pool: &Pool) -> Option<&'static str> {
         // This includes `propose` mode, or the next apply would revert each accepted proposal.
-        if self.spec.automation_over(pool.automation).autoscale != AutomationMode::Off {
+        if self
+            .spec
+            .automation_over(pool.settings.automation)
+            .autoscale
+            != AutomationMode::Off
+        {
             return Some("autoscaling manages the size, so `cores` and `memory` are not compared");
         }
 
@@ -775,7 +780,7 @@ impl Comparison<'_> {
 
     fn protection(&mut self, pool: Option<&Pool>) {
         // A new pool starts out protected.
-        let current = pool.is_none_or(|pool| pool.protected);
+        let current = pool.is_none_or(|pool| pool.settings.protected);
         if let Some(on) = self.spec.protected
             && on != current
         {
@@ -790,7 +795,7 @@ impl Comparison<'_> {
             return;
         };
 
-        let old = pool.and_then(|pool| pool.backups.as_ref());
+        let old = pool.and_then(|pool| pool.settings.backups.as_ref());
         let new = match spec.apply(old) {
             Ok(new) => new,
             Err(error) => return self.reject("backups", error),
@@ -814,7 +819,9 @@ impl Comparison<'_> {
         let Some(patching) = self.spec.patching.clone() else {
             return;
         };
-        let old = pool.map(|pool| pool.patching.clone()).unwrap_or_default();
+        let old = pool
+            .map(|pool| pool.settings.patching.clone())
+            .unwrap_or_default();
         let new = match patching.apply(&old) {
             Ok(new) => new,
             Err(error) => return self.reject("patching", error),
@@ -862,7 +869,9 @@ impl Comparison<'_> {
 
     /// Adds the command that changes automation. It moves to the front if it turns autoscaling off.
     fn automation(&mut self, pool: Option<&Pool>) {
-        let old = pool.map(|pool| pool.automation).unwrap_or_default();
+        let old = pool
+            .map(|pool| pool.settings.automation)
+            .unwrap_or_default();
         let settings = self.spec.automation_over(old);
         if let Err(error) = settings.validate() {
             return self.reject("automation", error);
@@ -898,8 +907,8 @@ fn general_settings(pool: &Pool) -> Value {
     let workers = &pool.scheduling.selector;
     let control_planes = &pool.scheduling.control_plane_selector;
     serde_json::json!({
-        "env": pool.env,
-        "protected": pool.protected,
+        "env": pool.settings.env,
+        "protected": pool.settings.protected,
         "usage_label": pool.usage_label().to_string(),
         "selector": (!workers.is_empty()).then_some(workers),
         "control_plane_selector": (!control_planes.is_empty()).then_some(control_planes),

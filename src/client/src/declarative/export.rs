@@ -116,7 +116,7 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
         cni: Some(pool.cni),
         pod_cidr: Some(pool.pod_cidr.trunc()),
         service_cidr: Some(pool.service_cidr.trunc()),
-        protected: Some(pool.protected),
+        protected: Some(pool.settings.protected),
         hardened: unless_default(pool.security.hardened),
         oidc_groups: pool
             .security
@@ -125,13 +125,13 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
             .map(|oidc| oidc.groups.iter().cloned().collect()),
         addons: Some(exported_addons(pool, fleet)),
         automation: Some(AutomationUpdate {
-            min_gpus: unless_default(pool.automation.min.gpus),
-            max_gpus: unless_default(pool.automation.max.gpus),
-            ..AutomationUpdate::between(None, pool.automation)
+            min_gpus: unless_default(pool.settings.automation.min.gpus),
+            max_gpus: unless_default(pool.settings.automation.max.gpus),
+            ..AutomationUpdate::between(None, pool.settings.automation)
         }),
         schedules: Some(schedules).filter(|schedules| !schedules.is_empty()),
-        patching: Some(PatchingUpdate::to(&pool.patching)),
-        backups: Some(pool.backups.as_ref().into()),
+        patching: Some(PatchingUpdate::to(&pool.settings.patching)),
+        backups: Some(pool.settings.backups.as_ref().into()),
         ..PoolSpec::default()
     };
 

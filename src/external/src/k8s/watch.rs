@@ -253,7 +253,7 @@ pub(super) enum Purpose<'a> {
 impl<'a> Purpose<'a> {
     const fn settings(self) -> &'a PatchingSettings {
         match self {
-            Self::Pool(pool) => &pool.patching,
+            Self::Pool(pool) => &pool.settings.patching,
             Self::Preview(settings) => settings,
         }
     }

@@ -237,13 +237,13 @@ impl ControlPlaneStatus {
 
     /// Returns whether the status was made for the gates that `pool` has now.
     pub fn covers_gates(&self, pool: &Pool) -> bool {
-        let mut gates = pool.patching.gates.iter();
+        let mut gates = pool.settings.patching.gates.iter();
         gates.all(|gate| self.gates.contains_key(&gate.to_string()))
     }
 
     /// Returns the first of the pool's gates that can never open, with its state.
     pub fn invalid_gate<'a>(&'a self, pool: &'a Pool) -> Option<(&'a Gate, &'a GateState)> {
-        pool.patching.gates.iter().find_map(|gate| {
+        pool.settings.patching.gates.iter().find_map(|gate| {
             let state = self.gates.get(&gate.to_string())?;
             matches!(state, GateState::Invalid(_)).then_some((gate, state))
         })

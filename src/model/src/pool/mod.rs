@@ -9,7 +9,7 @@
 //!   [`target`] derives one size from them.
 //! - When its nodes may be disrupted: [`patching`], [`gate`] and [`window`].
 //!
-//! [`pool_update`] changes the settings that need no run, and [`drill`] has the result of a drill.
+//! [`settings`] has those that need no run, [`pool_update`] changes them, and [`drill`] has the result of a drill.
 
 pub mod automation;
 pub mod cni;
@@ -25,6 +25,7 @@ pub mod release;
 pub mod repos;
 pub mod schedule;
 pub mod security;
+pub mod settings;
 pub mod size;
 pub mod target;
 pub mod window;
@@ -36,7 +37,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AutomationMode, AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
+    AutomationMode, Diagnostic, ErrorKind,
     addon::{Addons, NodeRequirements},
     cluster::{pool_usage::DEFAULT_LABEL, scheduling::is_default},
     id::MachineId,
@@ -45,10 +46,10 @@ use crate::{
         cni::{Cni, FlannelRelease},
         endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
         labels::PoolScheduling,
-        patching::PatchingSettings,
         repos::Repos,
         schedule::Schedule,
         security::PoolSecurity,
+        settings::PoolSettings,
         size::Size,
         target::Adjustment,
     },
@@ -125,19 +126,8 @@ pub struct Pool {
     pub repos: Repos,
     #[serde(default, skip_serializing_if = "is_default")]
     pub security: PoolSecurity,
-    /// Environment tag shown next to the name, such as `PROD`.
-    pub env: Option<String>,
-    /// Whether removing servers requires typing the pool name. On by default.
-    pub protected: bool,
-    pub automation: AutomationSettings,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub patching: PatchingSettings,
-    /// The backup schedule, if there is one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backups: Option<BackupSettings>,
-    /// The label that groups usage, if it is not the default. See [`Pool::usage_label`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub usage_label: Option<String>,
+    #[serde(flatten)]
+    pub settings: PoolSettings,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedules: BTreeMap<ScheduleName, Schedule>,
     /// What autoscaling or a schedule has done to the pool's size.
@@ -179,7 +169,7 @@ impl Pool {
 
     /// Returns whether the environment tag starts with `prod`, in any case.
     pub fn is_production(&self) -> bool {
-        let prefix = self.env.as_ref().and_then(|tag| tag.get(..4));
+        let prefix = self.settings.env.as_ref().and_then(|tag| tag.get(..4));
         prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case("prod"))
     }
 
@@ -242,9 +232,9 @@ impl Pool {
     /// Returns whether automation, a schedule or the renewal of the kubelets' serving
     /// certificates needs a captain that keeps running.
     pub fn needs_captain(&self) -> bool {
-        self.automation.needs_captain()
-            || self.patching.auto_patch != AutomationMode::Off
-            || self.backups.is_some()
+        self.settings.automation.needs_captain()
+            || self.settings.patching.auto_patch != AutomationMode::Off
+            || self.settings.backups.is_some()
             || !self.schedules.is_empty()
             || self.is_resized_by_schedule()
             || self
@@ -260,7 +250,10 @@ impl Pool {
 
     /// Returns the key of the label by which `pool usage` groups pods and volume claims.
     pub fn usage_label(&self) -> &str {
-        self.usage_label.as_deref().unwrap_or(DEFAULT_LABEL)
+        self.settings
+            .usage_label
+            .as_deref()
+            .unwrap_or(DEFAULT_LABEL)
     }
 
     pub fn is_control_plane(&self, name: &ServerName) -> bool {

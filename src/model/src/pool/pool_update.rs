@@ -93,10 +93,10 @@ impl PoolUpdate {
         // An update from a remote client has not passed through the argument parsers.
         if let Some(tag) = &self.env {
             let tag = Pool::parse_env(tag).map_err(invalid_setting)?;
-            pool.env = (!tag.is_empty()).then_some(tag);
+            pool.settings.env = (!tag.is_empty()).then_some(tag);
         }
         if let Some(label) = &self.usage_label {
-            pool.usage_label = Some(parse_label_key(label).map_err(invalid_setting)?);
+            pool.settings.usage_label = Some(parse_label_key(label).map_err(invalid_setting)?);
         }
 
         if let Some(selector) = &self.selector {
@@ -105,14 +105,14 @@ impl PoolUpdate {
         if let Some(selector) = &self.control_plane_selector {
             pool.scheduling.control_plane_selector = selector.clone();
         }
-        pool.protected = (pool.protected || self.protected) && !self.unprotected;
+        pool.settings.protected = (pool.settings.protected || self.protected) && !self.unprotected;
 
-        pool.automation = self.automation.apply(pool.automation);
-        pool.automation.validate()?;
-        pool.patching = self.patching.apply(&pool.patching)?;
+        pool.settings.automation = self.automation.apply(pool.settings.automation);
+        pool.settings.automation.validate()?;
+        pool.settings.patching = self.patching.apply(&pool.settings.patching)?;
 
-        pool.backups = self.backups.apply(pool.backups)?;
-        if pool.backups.is_some() {
+        pool.settings.backups = self.backups.apply(pool.settings.backups)?;
+        if pool.settings.backups.is_some() {
             pool.require_stacked_etcd()?;
         }
 
@@ -152,7 +152,7 @@ impl PoolUpdate {
         // Related settings are shown together, because one affects the others: a maintenance
         // window means little without the auto-patch mode.
         if self.automation != AutomationUpdate::default() {
-            parts.push(pool.automation.summary());
+            parts.push(pool.settings.automation.summary());
         }
         if self.backups != BackupUpdate::default() {
             parts.push(format!("backups {}", pool.describe_backups()));
@@ -189,9 +189,18 @@ impl PoolUpdate {
     /// It warns if the update sets auto-heal, autoscaling or auto-patch to `auto`, changes the
     /// backup keys, or lowers the backup retention.
     pub fn warnings(&self, current: &Pool) -> Vec<String> {
-        let heal = becomes_auto(self.automation.auto_heal, current.automation.auto_heal);
-        let scale = becomes_auto(self.automation.autoscale, current.automation.autoscale);
-        let patch = becomes_auto(self.patching.auto_patch, current.patching.auto_patch);
+        let heal = becomes_auto(
+            self.automation.auto_heal,
+            current.settings.automation.auto_heal,
+        );
+        let scale = becomes_auto(
+            self.automation.autoscale,
+            current.settings.automation.autoscale,
+        );
+        let patch = becomes_auto(
+            self.patching.auto_patch,
+            current.settings.patching.auto_patch,
+        );
 
         // What the captain may then do by itself.
         let mut risks = Vec::new();
@@ -221,7 +230,7 @@ impl PoolUpdate {
         }
 
         let mut warnings: Vec<_> = risks.into_iter().map(str::to_owned).collect();
-        if let Some(old) = &current.backups {
+        if let Some(old) = &current.settings.backups {
             warnings.extend(self.backups.warnings(old));
         }
         warnings
@@ -242,13 +251,13 @@ impl Pool {
     pub fn describe_settings(&self) -> String {
         let mut parts = vec![
             self.describe_tag_and_protection(),
-            self.automation.summary(),
+            self.settings.automation.summary(),
             format!("backups {}", self.describe_backups()),
         ];
-        if let Some(label) = &self.usage_label {
+        if let Some(label) = &self.settings.usage_label {
             parts.push(format!("usage label {label}"));
         }
-        if self.patching != PatchingSettings::default() {
+        if self.settings.patching != PatchingSettings::default() {
             parts.push(self.describe_patching());
         }
 
@@ -256,8 +265,8 @@ impl Pool {
     }
 
     fn describe_tag_and_protection(&self) -> String {
-        let env = self.env.as_deref().unwrap_or("no tag");
-        let protection = if self.protected {
+        let env = self.settings.env.as_deref().unwrap_or("no tag");
+        let protection = if self.settings.protected {
             "protected"
         } else {
             "not protected"
@@ -266,10 +275,10 @@ impl Pool {
     }
 
     fn describe_patching(&self) -> String {
-        let mode = self.patching.describe_auto_patch();
-        let gates = self.patching.describe_gates();
-        let wait = self.patching.describe_wait();
-        let drains = self.patching.describe_drains();
+        let mode = self.settings.patching.describe_auto_patch();
+        let gates = self.settings.patching.describe_gates();
+        let wait = self.settings.patching.describe_wait();
+        let drains = self.settings.patching.describe_drains();
         format!("auto-patch {mode}; gates: {gates}; drains wait for: {wait}; drains {drains}")
     }
 
@@ -278,10 +287,14 @@ impl Pool {
     ///
     /// Returns `off` if the pool has no scheduled backups.
     pub fn describe_backups(&self) -> String {
-        let keys = self.backups.as_ref().map_or_else(String::new, |backups| {
-            format!(", encrypted to {}", backups.target.describe_keys())
-        });
-        BackupSettings::describe(self.backups.as_ref()) + &keys
+        let keys = self
+            .settings
+            .backups
+            .as_ref()
+            .map_or_else(String::new, |backups| {
+                format!(", encrypted to {}", backups.target.describe_keys())
+            });
+        BackupSettings::describe(self.settings.backups.as_ref()) + &keys
     }
 }
 

@@ -441,9 +441,9 @@ impl Pool {
 
     /// Returns the most capacity to which automation may grow the pool, apart from its schedules.
     pub fn autoscaling_limit(&self) -> Capacity {
-        match self.automation.autoscale {
+        match self.settings.automation.autoscale {
             AutomationMode::Off => Capacity::UNLIMITED,
-            _ => self.automation.upper_limit(),
+            _ => self.settings.automation.upper_limit(),
         }
     }
 
@@ -500,11 +500,11 @@ impl Pool {
             let needed = schedule.lower_bound();
 
             // The limits of autoscaling apply at all times.
-            if self.automation.autoscale != AutomationMode::Off {
-                if !self.automation.upper_limit().covers(needed) {
+            if self.settings.automation.autoscale != AutomationMode::Off {
+                if !self.settings.automation.upper_limit().covers(needed) {
                     return Err(limit_conflict(&own, "autoscaling"));
                 }
-                if !schedule.allows(self.automation.min) {
+                if !schedule.allows(self.settings.automation.min) {
                     return Err(limit_conflict("autoscaling", &own));
                 }
             }

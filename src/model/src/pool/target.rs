@@ -61,9 +61,9 @@ impl<'a> Target<'a> {
     /// Derives the target of `pool` at `now`.
     pub fn of(pool: &'a Pool, now: Timestamp) -> Self {
         let base = pool.base_size().minimum();
-        let autoscale_min = match pool.automation.autoscale {
+        let autoscale_min = match pool.settings.automation.autoscale {
             AutomationMode::Off => Capacity::default(),
-            _ => pool.automation.min,
+            _ => pool.settings.automation.min,
         };
         let limits = pool.limits_at(now);
 

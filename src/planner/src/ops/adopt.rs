@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 use pooldeck_model::{
-    AutomationSettings, Cni, Diagnostic, Endpoint, ErrorKind, Facts, FlannelRelease, HostPort,
-    Member, Pool, PoolName, Repos, Role, ServerName, ServerState, Size,
+    Cni, Diagnostic, Endpoint, ErrorKind, Facts, FlannelRelease, HostPort, Member, Pool, PoolName,
+    Repos, Role, ServerName, ServerState, Size,
     cluster::discovery::{ClusterSettings, DiscoveredCluster, DiscoveredNode},
     hint,
-    pool::{endpoint::API_PORT, labels::PoolScheduling, overrides::Overrides, release},
+    pool::{
+        endpoint::API_PORT, labels::PoolScheduling, overrides::Overrides, release,
+        settings::PoolSettings,
+    },
     server_state, suggest,
 };
 use serde::{Deserialize, Serialize};
@@ -266,13 +269,8 @@ impl Adopt {
                 kubelet_configuration: Overrides::default(),
                 ..context.server(&self.from)?.repos.clone()
             },
-            env: None,
-            protected: true,
-            automation: AutomationSettings::initial(true),
-            patching: pooldeck_model::pool::patching::PatchingSettings::default(),
-            backups: None,
+            settings: PoolSettings::initial(true),
             scheduling: PoolScheduling::default(),
-            usage_label: None,
             schedules: BTreeMap::new(),
             adjustment: None,
             security: pooldeck_model::pool::security::PoolSecurity::default(),

@@ -29,7 +29,11 @@ pub struct Backup {
 impl Backup {
     /// Returns the request's target, completed from the pool's settings.
     fn target(&self, pool: &Pool) -> Result<Option<BackupTarget>, PlanError> {
-        let configured = pool.backups.as_ref().map(|backups| &backups.target);
+        let configured = pool
+            .settings
+            .backups
+            .as_ref()
+            .map(|backups| &backups.target);
         let destination = self
             .to
             .as_ref()
@@ -61,10 +65,8 @@ impl Operation for Backup {
         let source = source(context, pool)?;
 
         // The request's target applies only to this step. The draft gets the unchanged record.
-        let with_target = Pool {
-            backups: self.target(pool)?.map(BackupSettings::new),
-            ..pool.clone()
-        };
+        let mut with_target = pool.clone();
+        with_target.settings.backups = self.target(pool)?.map(BackupSettings::new);
         let mut builder = StepBuilder::new(OnFailure::RollBack);
         backup::step(&mut builder, &with_target, source, &[]);
 

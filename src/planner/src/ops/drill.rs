@@ -141,6 +141,7 @@ impl Operation for Drill {
             reboot::require_ready_control_planes(context, pool, target)?;
         }
         let protected = pool
+            .settings
             .protected
             .then(|| format!("{} is protected", pool.name));
         removal::require_name_if_risky(&mut draft, pool, protected);

@@ -87,7 +87,7 @@ impl Operation for Reboot {
         let work = |name: &_| self.steps_for(pool, name);
         let ready = self.check_package_sources(&mut builder, &targets);
         let done = builder::roll(&mut builder, context, pool, &batches, &ready, &losses, work);
-        if until.is_some() && !pool.patching.gates.is_empty() {
+        if until.is_some() && !pool.settings.patching.gates.is_empty() {
             // Nobody is watching, so the run must not succeed before the pool's own gates are open again.
             let last_first: Vec<_> = batches.concat().into_iter().rev().collect();
             gates::gate(&mut builder, pool, &last_first, &done);
@@ -137,6 +137,7 @@ impl Operation for Reboot {
             require_ready_control_planes(context, pool, first)?;
         }
         let protected = pool
+            .settings
             .protected
             .then(|| format!("{} is protected", pool.name));
         removal::require_name_if_risky(&mut draft, pool, protected);
@@ -229,7 +230,7 @@ impl Reboot {
         }
 
         let name = &pool.name;
-        let Some(window) = &pool.patching.window else {
+        let Some(window) = &pool.settings.patching.window else {
             return Err(PlanError::precondition(
                 format!("pool \"{name}\" has no maintenance window"),
                 hint!(

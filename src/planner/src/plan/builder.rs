@@ -250,7 +250,7 @@ fn remove_workers(
     for (name, cordon) in ready.iter().zip(cordons) {
         let drained = evict(builder, pool, &[(name, cordon)], previous, losses);
         released.extend(retire(builder, pool, name, &drained));
-        if pool.patching.has_gates() {
+        if pool.settings.patching.has_gates() {
             previous = builder.latest(Action::RemoveNode);
         }
     }
@@ -657,7 +657,7 @@ pub(crate) fn drain(
     accepted_losses: &str,
 ) -> StepId {
     let mut needs = needs.to_vec();
-    if !pool.patching.gates.is_empty() || !builder.steps.iter().any(Step::is_gate) {
+    if !pool.settings.patching.gates.is_empty() || !builder.steps.iter().any(Step::is_gate) {
         let gate = gates::gate(builder, pool, std::slice::from_ref(name), &needs);
         needs.extend(gate);
     }
@@ -682,7 +682,8 @@ fn evict(
         waits.push(gates::await_pods(builder, pool, name, cordon));
     }
 
-    let gates_may_close = !pool.patching.wait_for.is_empty() && !pool.patching.gates.is_empty();
+    let gates_may_close =
+        !pool.settings.patching.wait_for.is_empty() && !pool.settings.patching.gates.is_empty();
     let mut gate = Vec::new();
     if previous.is_some() || gates_may_close {
         let names: Vec<_> = batch.iter().map(|&(name, _)| name.clone()).collect();

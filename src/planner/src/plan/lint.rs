@@ -522,7 +522,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
         let removed = self.leaving.len() + self.left_cordoned().len();
         let members = pool.members.len().saturating_sub(self.joining.len());
         let typed = summary.confirm != Confirmation::Yes;
-        if !typed && removed > 0 && (pool.protected || removed * 4 >= members) {
+        if !typed && removed > 0 && (pool.settings.protected || removed * 4 >= members) {
             self.report("servers are taken out of service without typed confirmation");
         }
 

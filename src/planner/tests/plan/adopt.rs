@@ -94,12 +94,12 @@ fn only_claims_and_lists_what_is_not_managed() {
         ]
     );
     let web = plan.pool.unwrap();
-    assert!(web.adopted && web.protected && web.cni == Cni::None);
+    assert!(web.adopted && web.settings.protected && web.cni == Cni::None);
     assert_eq!(web.endpoint, Endpoint::External("lb:6443".parse().unwrap()));
     let modes = [
-        web.automation.auto_heal,
-        web.automation.autoscale,
-        web.automation.renew_certs,
+        web.settings.automation.auto_heal,
+        web.settings.automation.autoscale,
+        web.settings.automation.renew_certs,
     ];
     assert_eq!(modes, [AutomationMode::Off; 3]);
     let cautions = plan.summary.cautions.join("\n");

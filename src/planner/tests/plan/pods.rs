@@ -24,7 +24,13 @@ fn web() -> TestFleet {
     let workers = ["s02", "s03", "s04", "s05", "s06", "s07", "s08", "s09"];
     let all = std::iter::once(server("s01").size(2, 4)).chain(workers.map(server));
     let mut fixture = fleet_of(all).pool("web", "s01", &workers);
-    fixture.fleet.pools.get_mut("web").unwrap().protected = false;
+    fixture
+        .fleet
+        .pools
+        .get_mut("web")
+        .unwrap()
+        .settings
+        .protected = false;
     fixture
 }
 

@@ -146,7 +146,13 @@ fn rejects_servers_that_cannot_be_rebooted_safely() {
 fn preview_names_what_the_boot_undoes_and_needs_the_name_if_the_node_would_break() {
     let plan = |line: &str, server: &str| {
         let mut fixture = web(3);
-        fixture.fleet.pools.get_mut("web").unwrap().protected = false;
+        fixture
+            .fleet
+            .pools
+            .get_mut("web")
+            .unwrap()
+            .settings
+            .protected = false;
         let problem = BootProblem::parse(line);
         facts(&mut fixture, "w4").boot_problems.extend(problem);
         fixture.plan(&reboot(1, &[server])).unwrap().summary

@@ -195,7 +195,13 @@ fn unsafe_upgrades_are_rejected() {
 #[test]
 fn single_control_plane_confirms_downtime() {
     let mut fixture = web(1);
-    fixture.fleet.pools.get_mut("web").unwrap().protected = false;
+    fixture
+        .fleet
+        .pools
+        .get_mut("web")
+        .unwrap()
+        .settings
+        .protected = false;
     for request in [upgrade("1.37").into(), reconfigure()] {
         let summary = plan(&fixture, request).summary;
         assert!(summary.disruptions()[0].contains("API downtime"));

@@ -42,7 +42,7 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
         web.desired.memory = None;
     }
     for pool in fleet.pools.values_mut() {
-        pool.automation = automation(pool);
+        pool.settings.automation = automation(pool);
         if pool.name.as_str() == "lab" {
             pool.schedules.extend(class_schedule(pool, now));
         }

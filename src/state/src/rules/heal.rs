@@ -65,7 +65,7 @@ impl Outage<'_> {
         let node = self.cluster.nodes.get(name.as_str());
         let is_cordoned = node.is_some_and(|node| node.cordoned);
 
-        let reason = match self.pool.automation.auto_heal {
+        let reason = match self.pool.settings.automation.auto_heal {
             AutomationMode::Off => "auto-heal is off",
             AutomationMode::Propose => "auto-heal only proposes it",
             AutomationMode::Auto if !self.snapshot.is_enabled(name) => "it is not enabled",

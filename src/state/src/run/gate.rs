@@ -89,7 +89,7 @@ impl Run {
         // Even a pool without configured gates gets one, which records the available pods for all
         // batches.
         let pool = self.plan().pool.as_ref();
-        if step.is_gate() && pool.is_some_and(|pool| !pool.patching.has_gates()) {
+        if step.is_gate() && pool.is_some_and(|pool| !pool.settings.patching.has_gates()) {
             return false;
         }
 

@@ -518,7 +518,7 @@ impl Snapshot {
     pub fn is_protected(&self, run: &Run) -> bool {
         let pool = run.plan().request.pool();
         pool.and_then(|pool| self.fleet.pools.get(pool))
-            .is_some_and(|pool| pool.protected)
+            .is_some_and(|pool| pool.settings.protected)
     }
 
     /// Returns whether the server is a ready VM or is enabled in the current inventory, and is not

@@ -35,7 +35,7 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
             .fleet
             .pools
             .values()
-            .any(|pool| pool.automation.auto_heal == AutomationMode::Auto);
+            .any(|pool| pool.settings.automation.auto_heal == AutomationMode::Auto);
         alerts.push(if heals { alert.critical() } else { alert });
     }
     alerts.extend(kept_disabled(&snapshot.inventory));

@@ -120,7 +120,7 @@ fn backup_problem(
         return None;
     }
 
-    let Some(settings) = &pool.backups else {
+    let Some(settings) = &pool.settings.backups else {
         let message = backup_overdue(&row.backup, now)?;
         let schedule = suggest!(
             "pool set",
@@ -462,7 +462,7 @@ fn invalid_gate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Aler
 /// those whose updates cannot be listed, because it would never patch them.
 fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
     let name = &pool.name;
-    let settings = &pool.patching;
+    let settings = &pool.settings.patching;
     let status = |name| snapshot.observed.servers.get(name);
 
     let overdue = pool.members.keys().filter(|name| {

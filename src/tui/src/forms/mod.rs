@@ -295,7 +295,7 @@ impl FormBuilder {
         };
 
         // A pool without a backup schedule has none to turn off.
-        if pool.is_some_and(|pool| pool.backups.is_none()) {
+        if pool.is_some_and(|pool| pool.settings.backups.is_none()) {
             self.more.retain(|field| field.id != "no_backups");
         }
 
@@ -345,7 +345,7 @@ impl FormBuilder {
 /// Returns what an empty field of the backup schedule stands for, if it has no current value to show.
 fn backup_placeholder(pool: &Pool, field: &Field) -> Option<String> {
     Some(match field.id.as_str() {
-        backup_key::FIELD => match &pool.backups {
+        backup_key::FIELD => match &pool.settings.backups {
             Some(backups) => backups.target.describe_keys(),
             None => "leave empty to create a key".to_owned(),
         },
@@ -457,13 +457,13 @@ fn current_settings(pool: &Pool) -> BTreeMap<String, String> {
     }
 
     // The keys of these JSON objects are the IDs of the command's fields.
-    let backups = pool.backups.as_ref();
+    let backups = pool.settings.backups.as_ref();
     let sections = [
-        json!(AutomationUpdate::between(None, pool.automation)),
-        json!(PatchingUpdate::to(&pool.patching)),
+        json!(AutomationUpdate::between(None, pool.settings.automation)),
+        json!(PatchingUpdate::to(&pool.settings.patching)),
         json!({
-            "env": pool.env,
-            "usage_label": pool.usage_label,
+            "env": pool.settings.env,
+            "usage_label": pool.settings.usage_label,
             "selector": pool.scheduling.selector.to_string(),
             "control_plane_selector": pool.scheduling.control_plane_selector.to_string(),
             "backup_to": backups.map(|backups| backups.target.destination.to_string()),

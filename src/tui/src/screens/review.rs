@@ -420,7 +420,8 @@ impl Review {
         };
 
         let pool = ctx.status.snapshot.fleet.pools.get(&resize.pool)?;
-        if resize.keep_until.is_some() || pool.automation.autoscale != AutomationMode::Auto {
+        if resize.keep_until.is_some() || pool.settings.automation.autoscale != AutomationMode::Auto
+        {
             return None;
         }
 

@@ -59,7 +59,7 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
 
     let verb = if has_expired { "expired" } else { "expire" };
     Some(Verdict::execute_if(
-        pool.automation.renew_certs == AutomationMode::Auto,
+        pool.settings.automation.renew_certs == AutomationMode::Auto,
         format!(
             "certificates on {server} {verb} on {}",
             expires.strftime("%-d %b %Y")

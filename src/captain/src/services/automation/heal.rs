@@ -257,7 +257,7 @@ fn complete_control_planes<'a>(
         .runs(pool)
         .take_while(|run| !run.is_complete() && scan.is_within(run.last_event_at, HISTORY))
         .collect();
-    let is_auto = pool.automation.auto_heal == AutomationMode::Auto
+    let is_auto = pool.settings.automation.auto_heal == AutomationMode::Auto
         && scan.snapshot.fleet.settings.max_repairs_per_hour > 0
         && failures.len() < MAX_FAILED_REPLACEMENTS
         && scan.cancellation(pool, Automation::AutoHeal).is_none();
@@ -349,7 +349,8 @@ impl<'a> Failure<'_, 'a> {
             .await_repair(self.pool, self.cluster, Some(name))?;
 
         let inhibitor = self.inhibitor();
-        let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
+        let is_auto =
+            self.pool.settings.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
         self.await_grace_period(is_auto)?;
         if is_auto {
             self.await_replacement_backoff()?;
@@ -429,7 +430,7 @@ impl<'a> Failure<'_, 'a> {
         } else {
             self.reported_at
         };
-        let due = since + self.pool.automation.heal_after;
+        let due = since + self.pool.settings.automation.heal_after;
         if due <= self.scan.now {
             return Ok(());
         }
@@ -474,7 +475,8 @@ impl<'a> Failure<'_, 'a> {
             );
         }
 
-        let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
+        let is_auto =
+            self.pool.settings.automation.auto_heal == AutomationMode::Auto && inhibitor.is_none();
         let reason = explain(symptom, &remedy, inhibitor);
         let request = Replace {
             with: spares,
@@ -598,7 +600,7 @@ impl<'a> Failure<'_, 'a> {
 
         // Not every inhibitor applies: local volumes and the limit on repairs are no reason to
         // leave a server off.
-        let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto
+        let is_auto = self.pool.settings.automation.auto_heal == AutomationMode::Auto
             && snapshot.is_enabled(name)
             && !self.cluster.nodes[name.as_str()].cordoned;
         if !is_auto {
@@ -672,7 +674,7 @@ impl<'a> Failure<'_, 'a> {
             cluster,
             ..
         } = *self;
-        if pool.automation.auto_heal != AutomationMode::Auto {
+        if pool.settings.automation.auto_heal != AutomationMode::Auto {
             return None;
         }
 

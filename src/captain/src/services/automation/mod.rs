@@ -91,7 +91,7 @@ impl Scanner {
         pools.retain(|pool| {
             !snapshot.fleet.is_shut_down(pool) && !snapshot.fleet.is_switching_power(&pool.name)
         });
-        pools.sort_by_key(|pool| Reverse(pool.automation.priority));
+        pools.sort_by_key(|pool| Reverse(pool.settings.automation.priority));
 
         let connecting = pools.iter().filter(|pool| scan.awaits_first_update(pool));
         self.connecting = connecting.map(|pool| pool.name.clone()).collect();
@@ -109,7 +109,7 @@ impl Scanner {
 
     fn decide_healing<'a>(&mut self, scan: &mut Scan<'a>, pools: &[&'a Pool]) {
         for pool in pools {
-            if pool.automation.auto_heal == AutomationMode::Off {
+            if pool.settings.automation.auto_heal == AutomationMode::Off {
                 continue;
             }
 
@@ -127,7 +127,8 @@ impl Scanner {
     fn decide_scaling<'a>(&mut self, scan: &mut Scan<'a>, pools: &[&'a Pool]) {
         let mut scaled = pools.to_vec();
         scaled.retain(|pool| {
-            pool.automation.autoscale != AutomationMode::Off || pool.follows_calendar(scan.now)
+            pool.settings.automation.autoscale != AutomationMode::Off
+                || pool.follows_calendar(scan.now)
         });
         scaled.sort_by_cached_key(|pool| reach_target::precedence(pool, scan.now));
 
@@ -145,7 +146,7 @@ impl Scanner {
 
     fn decide_renewals<'a>(&mut self, scan: &Scan<'a>, pools: &[&'a Pool]) {
         for pool in pools {
-            if pool.automation.renew_certs == AutomationMode::Off {
+            if pool.settings.automation.renew_certs == AutomationMode::Off {
                 continue;
             }
 
@@ -162,7 +163,7 @@ impl Scanner {
 
     fn decide_patching<'a>(&mut self, scan: &Scan<'a>, pools: &[&'a Pool]) {
         for pool in pools {
-            if pool.patching.auto_patch == AutomationMode::Off {
+            if pool.settings.patching.auto_patch == AutomationMode::Off {
                 continue;
             }
 

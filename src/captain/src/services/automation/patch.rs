@@ -78,10 +78,10 @@ fn is_missing_window<'a>(scan: &Scan<'a>, pool: &'a Pool) -> bool {
 
 /// Returns the pool's maintenance window if patching starts in it without confirmation.
 fn automatic_window(pool: &Pool) -> Option<&Window> {
-    if pool.patching.auto_patch != AutomationMode::Auto {
+    if pool.settings.patching.auto_patch != AutomationMode::Auto {
         return None;
     }
-    pool.patching.window.as_ref()
+    pool.settings.patching.window.as_ref()
 }
 
 /// Decides whether to patch the pool now. The error is a verdict too, and ends the decision early.

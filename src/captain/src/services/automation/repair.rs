@@ -97,7 +97,7 @@ pub(super) fn pool<'a>(
         });
     }
 
-    let due = fault.since.unwrap_or(scan.now) + pool.automation.heal_after;
+    let due = fault.since.unwrap_or(scan.now) + pool.settings.automation.heal_after;
     let verdict = if scan.now < due {
         Verdict::waiting(
             format!("a repair of {} is considered", pool.name),
@@ -167,7 +167,7 @@ pub(super) fn nodes<'a>(
     {
         // Observe the fault even while waiting for a run, or its grace period would start again.
         let since = timers.observe(Condition::Unhealthy(name.clone()), scan.now);
-        let due = since + pool.automation.heal_after;
+        let due = since + pool.settings.automation.heal_after;
         let inhibitor = if is_widespread {
             Some("many nodes have a fault".to_owned())
         } else {
@@ -315,7 +315,7 @@ fn execute_or_propose(
     request: Request,
 ) -> Verdict {
     let symptom = fault.to_string();
-    if pool.automation.auto_heal != AutomationMode::Auto {
+    if pool.settings.automation.auto_heal != AutomationMode::Auto {
         // The mode already explains why this is a proposal.
         return Verdict::propose(explain(&symptom, remedy, None), request);
     }

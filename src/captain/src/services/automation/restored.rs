@@ -43,7 +43,7 @@ fn decision(scan: &Scan<'_>, name: &ServerName) -> Option<Decision> {
     let reason = format!(
         "a restore has replaced {name}, which still has the cluster's CA and virtual IP: power it off"
     );
-    let verdict = match pool.automation.auto_heal {
+    let verdict = match pool.settings.automation.auto_heal {
         AutomationMode::Auto => Verdict::acting(reason, AutomaticChange::PowerOff(name.clone())),
         _ => Verdict::blocked(
             reason,

@@ -55,7 +55,7 @@ impl SpareHolder {
     fn new(pool: &Pool, automation: Automation) -> Self {
         Self {
             automation,
-            priority: pool.automation.priority,
+            priority: pool.settings.automation.priority,
         }
     }
 }

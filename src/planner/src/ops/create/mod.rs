@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use pooldeck_model::{
-    AutomationSettings, Bytes, CONTROL_PLANE_RESERVE, Capacity, Cni, Endpoint, FlannelRelease,
-    Pool, PoolName, Repos, Role, ServerName,
+    Bytes, CONTROL_PLANE_RESERVE, Capacity, Cni, Endpoint, FlannelRelease, Pool, PoolName, Repos,
+    Role, ServerName,
     addon::Capability,
     error::ErrorKind,
     host::devices::GpuVendor,
@@ -16,6 +16,7 @@ use pooldeck_model::{
         fit::Fit,
         labels::{LabelSelector, PoolScheduling},
         security::{PoolSecurity, SecurityRequest},
+        settings::PoolSettings,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -547,12 +548,7 @@ fn new_pool(
         flannel: FlannelRelease::LATEST,
         addons: BTreeMap::new(),
         repos: placement.sources.clone(),
-        env: None,
-        protected: true,
-        automation: AutomationSettings::default(),
-        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
-        backups: None,
-        usage_label: None,
+        settings: PoolSettings::initial(false),
         schedules: BTreeMap::new(),
         adjustment: None,
         security: PoolSecurity::default(),

@@ -79,7 +79,7 @@ fn check_autoscale_minimum(
     schedule: &Schedule,
     size: Capacity,
 ) -> Result<(), PlanError> {
-    let settings = &pool.automation;
+    let settings = &pool.settings.automation;
     if settings.autoscale == AutomationMode::Off || schedule.max.or_unlimited().covers(settings.min)
     {
         return Ok(());

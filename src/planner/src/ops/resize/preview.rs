@@ -181,7 +181,7 @@ pub(super) fn note_automation(
 
 /// Warns that autoscaling may reverse a manual change of the pool's size, if it is on.
 pub(in crate::ops) fn autoscale_caution(pool: &Pool) -> Option<String> {
-    (pool.automation.autoscale == AutomationMode::Auto).then(|| {
+    (pool.settings.automation.autoscale == AutomationMode::Auto).then(|| {
         format!(
             "autoscaling of {} may reverse this within minutes; prevent that with `--keep-until`",
             pool.name

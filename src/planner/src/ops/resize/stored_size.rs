@@ -56,7 +56,9 @@ pub(super) fn record(fleet: &Fleet, resolution: &Resolution<'_>, next: &mut Pool
         }
         ResizeCause::Autoscale => next.set_autoscaled_size(own_after(fleet, resolution, next)),
         ResizeCause::Schedule => {
-            if pool.automation.autoscale == AutomationMode::Auto && !pool.is_resized_by_schedule() {
+            if pool.settings.automation.autoscale == AutomationMode::Auto
+                && !pool.is_resized_by_schedule()
+            {
                 // The pool does not return to a size, because autoscaling takes over afterwards.
                 next.set_autoscaled_size(own_after(fleet, resolution, next));
             } else {

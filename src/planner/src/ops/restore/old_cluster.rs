@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use pooldeck_model::{
-    ArchiveSummary, AutomationSettings, ConnectErrorKind, Facts, Member, Pool, Role, ServerName,
+    ArchiveSummary, ConnectErrorKind, Facts, Member, Pool, Role, ServerName,
     addon::{self, AddonCatalog},
     hint,
     host::power::{Fencing, fencing},
+    pool::settings::PoolSettings,
     shell, suggest,
 };
 
@@ -306,13 +307,8 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
         repos: server
             .map(|server| server.repos.clone())
             .unwrap_or_default(),
-        env: None,
-        protected: true,
-        automation: AutomationSettings::initial(archived.adopted),
-        patching: pooldeck_model::pool::patching::PatchingSettings::default(),
-        backups: None,
+        settings: PoolSettings::initial(archived.adopted),
         scheduling: archived.scheduling.clone(),
-        usage_label: None,
         schedules: BTreeMap::new(),
         adjustment: None,
         security: pooldeck_model::pool::security::PoolSecurity::UNKNOWN,

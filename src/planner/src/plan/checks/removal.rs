@@ -241,7 +241,8 @@ pub(crate) fn confirmation_reason(pool: &Pool, count: usize, capacity: Capacity)
     if let Some(reason) = large_share(pool, count, capacity) {
         return Some(reason);
     }
-    pool.protected
+    pool.settings
+        .protected
         .then(|| format!("{} is protected", pool.name))
 }
 

@@ -24,7 +24,7 @@ impl<'a> ClusterView<'a> {
     pub fn of_pool(context: &PlanContext<'a>, pool: &'a Pool) -> Option<Self> {
         Some(Self {
             status: context.observed.pools.get(&pool.name)?,
-            settings: &pool.patching,
+            settings: &pool.settings.patching,
             pool: Some(pool),
         })
     }

@@ -61,7 +61,7 @@ impl RemovalCosts {
         };
         let cluster = Cluster::new(status, &[]);
         let stranded = cluster.stranded_pods();
-        let availability = Availability::new(&cluster, pool.patching.replace_first);
+        let availability = Availability::new(&cluster, pool.settings.patching.replace_first);
 
         let costs = status.nodes.iter().map(|(name, node)| {
             let evicted = status.pods_on(node).filter(|(pod, _)| pod.is_evictable());

@@ -22,7 +22,7 @@ pub(crate) fn step(
     needs: &[StepId],
 ) -> StepId {
     let step = builder.add(Action::Backup, control_plane, needs, variables(pool));
-    if let Some(settings) = &pool.backups {
+    if let Some(settings) = &pool.settings.backups {
         builder.policy(step).transfer = Some(Box::new(Transfer::Store(settings.target.clone())));
     }
     step
@@ -31,7 +31,7 @@ pub(crate) fn step(
 /// Adds [`describe`] to a preview. Only a backup without a destination needs attention.
 pub(crate) fn preview(summary: &mut PlanSummary, pool: &Pool, control_plane: &ServerName) {
     let text = describe(pool, control_plane);
-    if pool.backups.is_some() {
+    if pool.settings.backups.is_some() {
         summary.effects.push(text);
     } else {
         summary.cautions.push(text);
@@ -40,7 +40,7 @@ pub(crate) fn preview(summary: &mut PlanSummary, pool: &Pool, control_plane: &Se
 
 /// Says where [`step`] leaves the backup.
 pub(crate) fn describe(pool: &Pool, control_plane: &ServerName) -> String {
-    match &pool.backups {
+    match &pool.settings.backups {
         Some(settings) => format!(
             "the backup is encrypted and stored in {}",
             settings.target.destination

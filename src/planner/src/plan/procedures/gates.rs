@@ -67,7 +67,7 @@ pub(crate) fn gate(
         return needs.to_vec();
     };
     let previous = builder.steps.iter().rfind(|step| step.is_gate());
-    if previous.is_some() && !pool.patching.has_gates() {
+    if previous.is_some() && !pool.settings.patching.has_gates() {
         return needs.to_vec();
     }
 
@@ -82,7 +82,7 @@ pub(crate) fn gate(
     let variables = [(BATCH.to_owned(), env::space_separated(batch))].into();
     let id = builder.add(Action::Gate, first, &needs, variables);
     let step = &mut builder.steps[id.index()];
-    step.timeout_s = timeout(pool.patching.gate_timeout);
+    step.timeout_s = timeout(pool.settings.patching.gate_timeout);
     step.policy.scope = StepScope::Pool;
     step.policy.on_failure = OnFailure::Pause;
     step.policy.pauses_on_timeout = true;
@@ -126,7 +126,7 @@ pub(crate) fn final_check(
     );
     builder.policy(id).scope = StepScope::Pool;
     builder.policy(id).on_failure = OnFailure::Stop;
-    builder.steps[id.index()].timeout_s = timeout(pool.patching.gate_timeout);
+    builder.steps[id.index()].timeout_s = timeout(pool.settings.patching.gate_timeout);
 }
 
 /// Tells the final check which runs are still open. It deletes the gate state of all others.
@@ -152,11 +152,11 @@ pub(crate) fn await_pods(
     name: &ServerName,
     cordon: StepId,
 ) -> StepId {
-    if pool.patching.wait_for.is_empty() {
+    if pool.settings.patching.wait_for.is_empty() {
         return cordon;
     }
     let id = builder.add(Action::AwaitPods, name, &[cordon], env::node_name(name));
-    builder.steps[id.index()].timeout_s = timeout(pool.patching.wait_limit);
+    builder.steps[id.index()].timeout_s = timeout(pool.settings.patching.wait_limit);
     id
 }
 
@@ -175,7 +175,7 @@ fn awaited_pods<'a>(context: &PlanContext<'a>, pool: &Pool, name: &ServerName) -
 
 /// Returns the pool's variables for a gate, a drain and a wait for pods.
 pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
-    let settings = &pool.patching;
+    let settings = &pool.settings.patching;
     let gates: Vec<_> = settings.gates.iter().map(ToString::to_string).collect();
     let selectors: Vec<_> = settings.wait_for.iter().map(ToString::to_string).collect();
     env::env([
@@ -206,7 +206,7 @@ pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunE
 
     // Workers are cordoned together, but leave one at a time if the pool has gates.
     let mut batch = vec![&drain.target];
-    if !removes || !pool.patching.has_gates() {
+    if !removes || !pool.settings.patching.has_gates() {
         batch = cordoned_with(plan, &drain.target);
         batch.retain(|name| !run.reverted.contains(*name));
     }
@@ -215,7 +215,7 @@ pub(crate) fn drain_env<R>(pool: &Pool, plan: &Plan<R>, drain: &Step, run: &RunE
     variables.extend(env::env([("BATCH", env::space_separated(batch))]));
     variables.extend(availability_env(pool, &plan.summary.pods));
     if removes {
-        let gate_timeout = pool.patching.gate_timeout.as_secs();
+        let gate_timeout = pool.settings.patching.gate_timeout.as_secs();
         variables.extend(env::env([
             ("REMOVES", "1".to_owned()),
             ("GATE_TIMEOUT", gate_timeout.to_string()),
@@ -231,7 +231,7 @@ fn availability_env(pool: &Pool, pods: &PodImpact) -> Env {
         let listed = pods.workloads().iter().filter(|impact| is_listed(impact));
         env::space_separated(listed.map(|impact| impact.workload.key()))
     };
-    let replaces_first = u8::from(pool.patching.replace_first);
+    let replaces_first = u8::from(pool.settings.patching.replace_first);
 
     env::env([
         ("REPLACE_FIRST", replaces_first.to_string()),
@@ -322,7 +322,7 @@ pub(crate) fn evaluate<R>(
     };
 
     let status = context.health(pool).control_plane();
-    for gate in &pool.patching.gates {
+    for gate in &pool.settings.patching.gates {
         let state = match status.map(|status| status.gates.get(&gate.to_string())) {
             Ok(Some(state)) => state.clone(),
             Ok(None) => GateState::Unknown("the captain has not inspected it yet".to_owned()),
@@ -348,7 +348,7 @@ pub(crate) fn evaluate<R>(
 /// Adds the plan's gates, and the pods that its drains wait for, to the preview.
 pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let Some(pool) = &draft.pool else { return };
-    let settings = &pool.patching;
+    let settings = &pool.settings.patching;
     let steps = |action| draft.steps.iter().filter(move |step| step.action == action);
     let summary = &mut draft.summary;
 
@@ -401,11 +401,11 @@ fn offer_to_wait(pool: &Pool, pods: &PodImpact) -> Option<String> {
 
     // The flag replaces the pool's selectors, so the command repeats them.
     let mut command = CommandLine::new("pool set", &pool.name);
-    for selector in pool.patching.wait_for.iter().chain([&added]) {
+    for selector in pool.settings.patching.wait_for.iter().chain([&added]) {
         command = command.selector("wait-for", selector);
     }
     Some(format!(
         "to wait up to {:#} for {subject} to finish, first run `{command}`",
-        pool.patching.wait_limit
+        pool.settings.patching.wait_limit
     ))
 }

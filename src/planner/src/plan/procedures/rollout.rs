@@ -263,6 +263,7 @@ impl<'a> Rollout<'a> {
 
         if draft.steps.iter().any(Step::evicts) {
             let protected = pool
+                .settings
                 .protected
                 .then(|| format!("{} is protected", pool.name));
             removal::require_name_if_risky(draft, pool, protected);

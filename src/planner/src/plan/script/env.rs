@@ -320,7 +320,7 @@ pub(crate) fn drain(pool: &Pool, name: &ServerName, seconds: u32, accepted_losse
     if !accepted_losses.is_empty() {
         env.insert("POOLDECK_MAY_LOSE".to_owned(), accepted_losses.to_owned());
     }
-    if pool.patching.protect_empty_dirs {
+    if pool.settings.patching.protect_empty_dirs {
         env.insert("POOLDECK_PROTECT_EMPTY_DIRS".to_owned(), "1".to_owned());
     }
     env.insert("POOLDECK_DEADLINE".to_owned(), seconds.to_string());

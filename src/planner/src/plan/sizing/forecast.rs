@@ -224,7 +224,7 @@ impl<'a> Simulation<'a> {
         // Autoscaling is expected to release the workers that a current schedule has added.
         let mut copy = fleet.clone();
         for pool in copy.pools.values_mut() {
-            if pool.automation.autoscale == AutomationMode::Auto
+            if pool.settings.automation.autoscale == AutomationMode::Auto
                 && !pool.is_resized_by_schedule()
                 && !pool.limits_at(now).raised_by.is_empty()
             {
@@ -423,7 +423,7 @@ impl<'a> Simulation<'a> {
         let shortfall = match scaling.shortfall(&scaling.schedulable) {
             Some(shortfall) => shortfall,
             // An autoscaled pool is not promised its earlier size.
-            None if pool.automation.autoscale == AutomationMode::Auto => return None,
+            None if pool.settings.automation.autoscale == AutomationMode::Auto => return None,
             None => {
                 let missing = format::amount(scaling.missing_after_schedule()?);
                 format!("is {missing} short of its usual size")
@@ -500,7 +500,7 @@ fn select_among(
         selected = scaling.select(missing, spares, budget);
     }
     if selected.is_empty()
-        && pool.automation.autoscale == AutomationMode::Auto
+        && pool.settings.automation.autoscale == AutomationMode::Auto
         && let Some(missing) = scaling.missing_for_autoscale()
     {
         selected = scaling.select(missing, spares, budget);

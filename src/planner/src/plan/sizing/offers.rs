@@ -97,7 +97,7 @@ pub fn offers(
         (
             // A worker whose utilization is unknown may be full.
             worker.utilization.unwrap_or(u64::MAX),
-            worker.pool.automation.priority,
+            worker.pool.settings.automation.priority,
             worker.server,
         )
     });

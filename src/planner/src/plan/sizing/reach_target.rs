@@ -26,7 +26,7 @@ use crate::plan::{
 /// released must reach the pool whose schedule needs it.
 pub fn precedence(pool: &Pool, now: Timestamp) -> (Reverse<i32>, bool) {
     (
-        Reverse(pool.automation.priority),
+        Reverse(pool.settings.automation.priority),
         pool.limits_at(now).raised_by.is_empty(),
     )
 }

@@ -135,7 +135,7 @@ enum Trigger {
 impl Trigger {
     /// Returns what a verdict is attributed to if it concerns no particular change.
     fn usual(pool: &Pool) -> Self {
-        match pool.automation.autoscale {
+        match pool.settings.automation.autoscale {
             AutomationMode::Off => Self::Schedule,
             _ => Self::Autoscale,
         }
@@ -246,7 +246,7 @@ impl<'a> Scaler<'_, 'a> {
             )
         } else if let Some(verdict) = self.release_surplus(blockers) {
             for_schedule(verdict)
-        } else if pool.automation.autoscale == AutomationMode::Off {
+        } else if pool.settings.automation.autoscale == AutomationMode::Off {
             self.describe_calendar()
         } else {
             (Trigger::Autoscale, self.shrink(&underused, blockers))
@@ -308,7 +308,8 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns whether the pool's mode lets `trigger` start a change without confirmation.
     fn is_automatic(&self, trigger: Trigger) -> bool {
-        trigger != Trigger::Autoscale || self.pool.automation.autoscale == AutomationMode::Auto
+        trigger != Trigger::Autoscale
+            || self.pool.settings.automation.autoscale == AutomationMode::Auto
     }
 
     /// Executes or proposes a change. After a recent cancellation, every change is only proposed.
@@ -436,7 +437,8 @@ impl<'a> Scaler<'_, 'a> {
         if self.scaling.needs_gpus() {
             return true;
         }
-        if self.pool.automation.autoscale == AutomationMode::Off || !pods::awaits_gpus(self.cluster)
+        if self.pool.settings.automation.autoscale == AutomationMode::Off
+            || !pods::awaits_gpus(self.cluster)
         {
             return false;
         }
@@ -566,7 +568,7 @@ impl<'a> Scaler<'_, 'a> {
         Verdict::blocked(
             format!(
                 "{reason}, but another server would exceed the maximum of {}",
-                format::amount(self.pool.automation.max)
+                format::amount(self.pool.settings.automation.max)
             ),
             "raise the pool's `--max-cores`, `--max-memory` or `--max-gpus`",
         )
@@ -582,7 +584,7 @@ impl<'a> Scaler<'_, 'a> {
     /// urgent one.
     fn demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
         let mut demands = self.scheduled_demands(spares, budget);
-        if self.pool.automation.autoscale != AutomationMode::Off {
+        if self.pool.settings.automation.autoscale != AutomationMode::Off {
             demands.extend(self.pod_demand(spares, budget));
             demands.extend(self.minimum_demand(spares, budget));
             demands.extend(self.headroom_demand(spares, budget));
@@ -630,7 +632,7 @@ impl<'a> Scaler<'_, 'a> {
         let missing = self.scaling.missing_for_autoscale()?;
         let reason = format!(
             "the pool is below its minimum of {}",
-            format::amount(self.pool.automation.min)
+            format::amount(self.pool.settings.automation.min)
         );
         let selected = self.scaling.select(missing, spares, budget);
         Some(Demand::new(reason, &selected, Trigger::Autoscale))
@@ -638,7 +640,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns a demand if too little CPU or memory is unrequested. It selects no GPU servers.
     fn headroom_demand(&self, spares: &[Worker<'_>], budget: Budget) -> Option<Demand> {
-        let headroom = self.pool.automation.headroom;
+        let headroom = self.pool.settings.automation.headroom;
         if headroom == 0 {
             return None;
         }
@@ -662,13 +664,17 @@ impl<'a> Scaler<'_, 'a> {
             .iter()
             .map(|(_, capacity)| pods::allocatable(&self.pool.repos, *capacity))
             .fold(load.allocatable, Resources::saturating_add);
-        has_headroom(load.requested, allocatable, self.pool.automation.headroom)
+        has_headroom(
+            load.requested,
+            allocatable,
+            self.pool.settings.automation.headroom,
+        )
     }
 
     /// Returns the workers below the utilization threshold, and keeps their timers running. Those
     /// that are due come first.
     fn underused(&self, timers: &mut Timers) -> Vec<Underused<'a>> {
-        let settings = &self.pool.automation;
+        let settings = &self.pool.settings.automation;
         let now = self.scan.now;
 
         let mut underused = Vec::new();
@@ -691,7 +697,7 @@ impl<'a> Scaler<'_, 'a> {
     /// If there is none, says why the first one stays.
     fn shrink(&self, underused: &[Underused<'a>], blockers: &mut Blockers) -> Verdict {
         let pool = self.pool;
-        let settings = &pool.automation;
+        let settings = &pool.settings.automation;
         let cooldown = settings.scale_down_delay_after_add;
         let recent_growth = self
             .scan
@@ -786,7 +792,7 @@ impl<'a> Scaler<'_, 'a> {
             return Simulation::Removable;
         };
 
-        let timeout = RECHECK_TIMEOUT.min(self.pool.automation.scale_down_unneeded_time);
+        let timeout = RECHECK_TIMEOUT.min(self.pool.settings.automation.scale_down_unneeded_time);
         let blocker = Blocker {
             obstacle: obstacle.clone(),
             recheck_at: self.scan.now + timeout,
@@ -797,7 +803,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns a reason to keep an underused worker that needs no scheduling simulation.
     fn removal_limit(&self, name: &ServerName, load: Load, capacity: Capacity) -> Option<String> {
-        let settings = &self.pool.automation;
+        let settings = &self.pool.settings.automation;
         let headroom = settings.headroom + HYSTERESIS;
 
         // For the only worker, `removal_obstacle` has the more specific reason.
