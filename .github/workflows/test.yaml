@@ -16,5 +16,5 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
       - run: cargo fmt --all --check
       - run: cargo clippy --locked --all-targets --all-features -- -D warnings
-      - run: tests/steps/check
+      - run: tests/scripts/real/check
       - run: cargo test --locked

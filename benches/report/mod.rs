@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, hint::black_box, process::ExitCode, time::Instant};
 
-/// A table of results, which `tests/release` reads.
+/// A table of results, which `cargo xtask release` reads.
 #[derive(Default)]
 pub struct Report {
     has_regression: bool,

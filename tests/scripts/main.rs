@@ -13,6 +13,4 @@
 mod captures;
 mod fakes;
 mod harness;
-#[path = "../support/hostile.rs"]
-mod hostile;
 mod steps;

@@ -10,7 +10,7 @@ mod etcd;
 mod hostile_node;
 mod k8s_watch;
 mod notifications;
-#[path = "../support/pty.rs"]
+#[path = "../cli/pty.rs"]
 #[expect(dead_code, reason = "shared with the UI tests")]
 mod pty;
 mod ssh;

@@ -6,7 +6,7 @@ use super::{Cli, help::OPTIONS_HEADING};
 
 const INTRODUCTION: &str = "# Command reference
 
-<!-- Generated from src/pooldeck/cli. Update with: UPDATE_DOCS=1 cargo test --test ui reference -->
+<!-- Generated from src/pooldeck/cli. Update with: UPDATE_DOCS=1 cargo test --test cli reference -->
 
 Commands that change servers show a preview and ask for confirmation. In scripts, pass `--yes`.
 Destructive changes ask for a name instead, which only `--confirm NAME` can supply. Use `--plan ID`

@@ -58,7 +58,7 @@ spec:
 # apart.
 COMMAND_BYTES, BURST_SAMPLES = 20_000, 25
 # The steps that are scripts. The others run in the captain, through an API session on the control plane.
-SCRIPTS = json.loads((Path(__file__).parent / "../../steps/registry.json").read_text())
+SCRIPTS = json.loads((Path(__file__).parent / "../../scripts/real/registry.json").read_text())
 
 
 def kill_points(run: Run) -> list:

@@ -1,6 +1,6 @@
 //! Replays recordings of real hardware through the probe and its parsers.
 //!
-//! Run it with `tests/long captures=DIRECTORY`. "Recorded hardware" in `docs/testing.md` describes the
+//! Run it with `cargo xtask captures=DIRECTORY`. "Recorded hardware" in `docs/testing.md` describes the
 //! directory. Each module replays one kind of recording, and is its own test.
 
 mod network;

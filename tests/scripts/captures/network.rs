@@ -69,7 +69,7 @@ fn sockets(capture: &Capture) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "needs recordings: `tests/long captures=DIRECTORY`"]
+#[ignore = "needs recordings: `cargo xtask captures=DIRECTORY`"]
 fn network() {
     replay("network", |capture| match &capture.name {
         name if name.starts_with("addr") => addresses(capture),

@@ -1,6 +1,6 @@
 //! Responses of BMCs, as a JSON object from each URL path to its resource.
 
-#[path = "../../support/redfish.rs"]
+#[path = "../../../src/external/tests/clients/redfish/service.rs"]
 mod service;
 
 use pooldeck_model::{
@@ -17,7 +17,7 @@ use self::service::{RedfishService, power};
 use super::{Capture, replay};
 
 #[test]
-#[ignore = "needs recordings: `tests/long captures=DIRECTORY`"]
+#[ignore = "needs recordings: `cargo xtask captures=DIRECTORY`"]
 fn redfish() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     replay("redfish", |capture| runtime.block_on(check(capture)));

@@ -38,7 +38,7 @@ fn check(report: &Value, expected: &str) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "needs recordings: `tests/long captures=DIRECTORY`"]
+#[ignore = "needs recordings: `cargo xtask captures=DIRECTORY`"]
 fn json() {
     replay("smart", |capture| {
         let report: Value =
@@ -48,7 +48,7 @@ fn json() {
 }
 
 #[test]
-#[ignore = "needs recordings: `tests/long captures=DIRECTORY`"]
+#[ignore = "needs recordings: `cargo xtask captures=DIRECTORY`"]
 fn text() {
     replay("smart-text", |capture| {
         check(&smart_text::to_json(&capture.text), &capture.expected)

@@ -30,7 +30,7 @@ fn is_in_pci_address(path: &str) -> bool {
 }
 
 #[test]
-#[ignore = "needs recordings: `tests/long captures=DIRECTORY`"]
+#[ignore = "needs recordings: `cargo xtask captures=DIRECTORY`"]
 fn sysfs() {
     replay("sysfs", |capture| {
         let mut host = host_with(&capture.text);
@@ -56,7 +56,7 @@ fn sysfs() {
 }
 
 #[test]
-#[ignore = "needs recordings: `tests/long captures=DIRECTORY`"]
+#[ignore = "needs recordings: `cargo xtask captures=DIRECTORY`"]
 fn mdraid() {
     replay("mdraid", |capture| {
         let facts = host_with(&capture.text).probe("hardware_health");

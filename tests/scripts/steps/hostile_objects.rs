@@ -1,13 +1,11 @@
 //! The scripts that read what a namespace's user or a worker writes, with the objects of
-//! `tests/hostile` and under both shells. `tests/steps/hostile-templates` covers the Go templates.
+//! `tests/fixtures/hostile-objects.json` and under both shells. `tests/scripts/real/hostile-templates` covers the Go templates.
 
+use pooldeck_fixtures::hostile;
 use pooldeck_model::script::script_output;
 use serde_json::json;
 
-use crate::{
-    harness::{Host, Reply, SHELLS, Step},
-    hostile,
-};
+use crate::harness::{Host, Reply, SHELLS, Step};
 
 /// Runs `commands` with the functions of `step`, and passes the host and the output to `check`. Asserts
 /// that no payload was executed, and that none became a record or an option of kubectl.

@@ -1,6 +1,7 @@
 //! `stop-pods.sh` and `power-off.sh`: the order and the manner in which containers stop.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use pooldeck_fixtures::hostile;
 use pooldeck_model::{
     ScriptVerb,
     cluster::termination::{UncleanStops, is_service_namespace},
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 use crate::{
     fakes::NODE,
     harness::{FaultSearch, Host, Reply, SHELLS, Step},
-    hostile,
 };
 
 /// Starts a container of the pod `NAMESPACE/NAME`, which stops on SIGINT within 90 seconds. `name` is also its ID.

@@ -1,7 +1,7 @@
 //! The etcd store against a real etcd. `tests/lab/scenarios/failover.py` covers TLS and real captains.
 
 #[macro_use]
-#[path = "../../core/store/contract.rs"]
+#[path = "../../../src/state/tests/store/contract.rs"]
 mod contract;
 mod cli;
 mod cluster;

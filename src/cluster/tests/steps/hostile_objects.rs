@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use pooldeck_fixtures::hostile;
 use pooldeck_model::cluster::blocked_pod::{BlockCause, BlockedPod};
 use pooldeck_planner::steps::ClusterStep;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use crate::{
     drain::{cordoned_with, drain},
     gate::{final_result, gate},
     harness::{Cluster, NODE, Outcome, Request, Status, Step, controlled_by},
-    hostile,
     node::taints,
     replacements::{reboot, removal},
     smoke_test::add_coredns,

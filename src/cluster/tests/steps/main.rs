@@ -5,8 +5,6 @@
 mod drain;
 mod gate;
 mod harness;
-#[path = "../../../../tests/support/hostile.rs"]
-mod hostile;
 mod hostile_objects;
 mod node;
 mod previous_release;

@@ -243,11 +243,11 @@ mod tests {
             .into_iter()
             .filter(|action| action.cluster_step().is_none());
         let expected = json!(scripts.map(entry).collect::<BTreeMap<_, _>>());
-        let stored = include_str!("../../../../tests/steps/registry.json");
+        let stored = include_str!("../../../../tests/scripts/real/registry.json");
         let stored: serde_json::Value = serde_json::from_str(stored).unwrap();
         assert!(
             stored == expected,
-            "update tests/steps/registry.json to:\n{expected:#}"
+            "update tests/scripts/real/registry.json to:\n{expected:#}"
         );
     }
 }

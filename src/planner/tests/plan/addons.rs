@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, pool, resize, server};
 use pooldeck_model::{
     Cni, Diagnostic,
     addon::{self, AddonDefinition, AddonName, AddonObservations, Capability, Consumers},
@@ -14,8 +15,6 @@ use pooldeck_planner::{
         procedures::endpoint::EndpointRequest,
     },
 };
-
-use super::fixtures::{TestFleet, create, fleet_of, name, pool, resize, server};
 
 const METALLB: &str = "metallb metallb.addresses=10.77.0.200-10.77.0.209";
 

@@ -1,5 +1,6 @@
 //! Planning an adoption.
 
+use pooldeck_fixtures::planning::{TestFleet, fleet_of, name, now, pool, resize, server};
 use pooldeck_model::{
     AutomationMode, Cni, Endpoint, Facts, MachineId, Role,
     cluster::discovery::{ClusterSettings, DiscoveredCluster, DiscoveredNode, Discovery},
@@ -8,8 +9,6 @@ use pooldeck_planner::{
     ops::{Adopt, Backup, Clean, Plan, Request, ResizeControlPlanes},
     plan::{Action, PlanError, lint::lint},
 };
-
-use super::fixtures::{TestFleet, fleet_of, name, now, pool, resize, server};
 
 /// A cluster with the control plane c1 and the worker w2, beside the spare w3.
 pub fn unmanaged(edit: impl FnOnce(&mut DiscoveredCluster)) -> TestFleet {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use pooldeck_fixtures::planning::{TestFleet, fleet_of, name, now, server};
 use pooldeck_model::{
     Facts, NodeStatus, Role, RunId,
     cluster::{cluster_health::KubeletCertificate, control_plane::Inspection},
@@ -9,8 +10,6 @@ use pooldeck_model::{
     health::{Explanation, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy},
     host::{boot_problem::BootProblem, cni_configuration::CniConfiguration, evidence::Evidence},
 };
-
-use super::fixtures::{TestFleet, fleet_of, name, now, server};
 
 /// Returns the fault of `node` in a pool with three control planes, if its diagnosis prints `output`.
 fn fault(node: &str, is_ready: bool, output: &str) -> Option<Fault> {

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use pooldeck_fixtures::planning::{
+    TestFleet, deployment, fleet_of, name, now, resize, resources, server,
+};
 use pooldeck_model::cluster::{
     pods::{EvictablePods, NamedPod},
     scheduling::{AffinityTerm, PodTemplate, Selector},
@@ -12,8 +15,6 @@ use pooldeck_planner::plan::{
     pods::{PodRequirement, scale_down_blocker},
 };
 use proptest::prelude::*;
-
-use super::fixtures::{TestFleet, deployment, fleet_of, name, now, resize, resources, server};
 
 /// The cores and GiB that a pod requests.
 type Pod = (u64, u64);

@@ -1,12 +1,11 @@
 //! Comparison of the previewed plan with the one computed at confirmation.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, server};
 use pooldeck_model::MachineId;
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{WarningKind, compare::regressions},
 };
-
-use super::fixtures::{TestFleet, create, fleet_of, name, server};
 
 fn lab() -> TestFleet {
     fleet_of([

@@ -1,5 +1,6 @@
 //! Planning changes to the control planes and the API endpoint.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, now, pool, server};
 use pooldeck_model::{
     Diagnostic, Endpoint, Role,
     cluster::cluster_health::BrokenWebhook,
@@ -9,8 +10,6 @@ use pooldeck_planner::{
     ops::{Create, Plan, Replace, Request, ResizeControlPlanes, SetEndpoint},
     plan::{Action, Confirmation, lint::lint, procedures::endpoint::EndpointRequest},
 };
-
-use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, server};
 
 /// Control planes are selected from c1 to c7, whose zones are a, a, b, b, c, c and c.
 fn spares() -> TestFleet {

@@ -1,12 +1,11 @@
 //! Creating a pool.
 
+use pooldeck_fixtures::{planning::*, preview::text};
 use pooldeck_model::Bytes;
 use pooldeck_planner::{
     ops::{Create, Request},
     plan::{Action, lint::lint},
 };
-
-use super::{fixtures::*, preview::text};
 
 fn lab() -> TestFleet {
     fleet_of(vec![

@@ -1,5 +1,6 @@
 //! What each kind of resize writes to a pool's desired size. Every worker has 8 cores and 32 GiB installed.
 
+use pooldeck_fixtures::planning::{TestFleet, fleet_of, name, now, pool, resize, server};
 use pooldeck_model::{
     Bytes, Capacity,
     pool::target::{ResizeCause, Target},
@@ -8,8 +9,6 @@ use pooldeck_planner::{
     ops::{Move, Replace, Request, Resize},
     plan::lint::lint,
 };
-
-use super::fixtures::{TestFleet, fleet_of, name, now, pool, resize, server};
 
 fn workers(count: u32) -> Capacity {
     Capacity::new(8 * count, Bytes::gib(32 * u64::from(count)))

@@ -1,5 +1,6 @@
 //! Planning a drill.
 
+use pooldeck_fixtures::planning::{TestFleet, name, pool};
 use pooldeck_model::{
     BootId, Bytes, NodeStatus,
     auth::credentials::{Credentials, PasswordSource},
@@ -14,10 +15,7 @@ use pooldeck_planner::{
     plan::{Action, Confirmation, lint::lint},
 };
 
-use super::{
-    fixtures::{TestFleet, name, pool},
-    reboot::{node, web},
-};
+use super::reboot::{node, web};
 
 fn drill(server: Option<&str>) -> Request {
     Request::Drill(Drill {

@@ -3,6 +3,7 @@
 use std::{fmt::Write, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
+use pooldeck_fixtures::planning::{TestFleet, fleet_of, now, server};
 use pooldeck_model::{
     ClusterStatus,
     cluster::{
@@ -13,8 +14,6 @@ use pooldeck_model::{
     health::{Fault, FaultKind, PoolHealth},
     host::evidence::Evidence,
 };
-
-use super::fixtures::{TestFleet, fleet_of, now, server};
 
 /// The output of `inspect-control-plane.sh` on a real control plane at 10.77.0.11.
 const INSPECTION: &str = include_str!("inspection.txt");

@@ -1,11 +1,10 @@
 //! The linter detects deliberately corrupted plans.
 
+use pooldeck_fixtures::planning::{fleet_of, name, resize, server};
 use pooldeck_planner::{
     ops::{Plan, Reboot, Request},
     plan::{Action, Confirmation, StepId, lint::lint},
 };
-
-use super::fixtures::{fleet_of, name, resize, server};
 
 /// A plan that replaces one worker.
 fn valid_plan() -> Plan {

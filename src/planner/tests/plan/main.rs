@@ -1,4 +1,4 @@
-//! Tests of the planner. Those that need the Kubernetes or SSH client are in `tests/core/plan`.
+//! Tests of the planner. Those that need the Kubernetes or SSH client are in `tests/previews`.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -11,13 +11,11 @@ mod control_planes;
 mod create;
 mod desired_size;
 mod drill;
-mod fixtures;
 mod instability;
 mod lint;
 mod maintain;
 mod network;
 mod pods;
-mod preview;
 mod properties;
 mod reboot;
 mod renew_certs;

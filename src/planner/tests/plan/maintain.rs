@@ -1,13 +1,12 @@
 //! Starting and ending maintenance.
 
 use jiff::SignedDuration;
+use pooldeck_fixtures::planning::{TestFleet, fleet_of, name, now, pool, resize, server};
 use pooldeck_model::{ClusterStatus, Maintenance, Note, RunId, ServerName};
 use pooldeck_planner::{
     ops::{Maintain, Plan, Request, Return},
     plan::{Action, Confirmation, StepId, compare::regressions, lint::lint},
 };
-
-use super::fixtures::{TestFleet, fleet_of, name, now, pool, resize, server};
 
 fn web() -> TestFleet {
     fleet_of([

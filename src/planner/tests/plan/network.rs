@@ -1,15 +1,13 @@
 //! Flannel, pools without a CNI, and the smoke test.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, pool, resize, server};
 use pooldeck_model::{Pool, Repos};
 use pooldeck_planner::{
     ops::{Request, SetSources},
     plan::Action,
 };
 
-use super::{
-    fixtures::{TestFleet, create, fleet_of, name, pool, resize, server},
-    scripts::{env, script_for},
-};
+use super::scripts::{env, script_for};
 
 fn two_subnets() -> TestFleet {
     fleet_of([
@@ -19,7 +17,7 @@ fn two_subnets() -> TestFleet {
     ])
 }
 
-/// `tests/steps` installs this snapshot in the lab.
+/// `tests/scripts/real` installs this snapshot in the lab.
 #[test]
 fn flannel_manifest() {
     let mut request = create("web", 8, 0);

@@ -2,6 +2,12 @@
 
 use std::sync::Arc;
 
+use pooldeck_fixtures::{
+    planning::{
+        TestFleet, deployment, destroy, fleet_of, maintain, name, remove, resize, resources, server,
+    },
+    preview,
+};
 use pooldeck_model::cluster::{
     cluster_health::{Pressure, PressureKind},
     pods::{BudgetStatus, EvictablePods, NamedPod, Resources},
@@ -10,13 +16,6 @@ use pooldeck_model::cluster::{
 use pooldeck_planner::{
     ops::{Plan, Request},
     plan::{Action, Confirmation, compare::regressions, lint::lint},
-};
-
-use super::{
-    fixtures::{
-        TestFleet, deployment, destroy, fleet_of, maintain, name, remove, resize, resources, server,
-    },
-    preview,
 };
 
 /// Eight workers of 8 cores, so that removing one needs no typed confirmation.
@@ -65,7 +64,9 @@ fn set_pods(
         named,
         ..EvictablePods::default()
     }));
-    *cluster = cluster.clone().with_passed_checks(super::fixtures::now());
+    *cluster = cluster
+        .clone()
+        .with_passed_checks(pooldeck_fixtures::planning::now());
 }
 
 fn accepted_losses(plan: &Plan, worker: &str) -> Option<String> {

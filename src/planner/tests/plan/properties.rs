@@ -1,15 +1,14 @@
 //! Property tests over random fleets and requests.
 
+use pooldeck_fixtures::planning::{
+    TestFleet, TestServer, create, destroy, fleet_of, name, now, pool, resize, server,
+};
 use pooldeck_model::{Bytes, Capacity, ServerState, SizeChange, server_state};
 use pooldeck_planner::{
     ops::{Plan, Request, Resize},
     plan::lint::lint,
 };
 use proptest::prelude::*;
-
-use super::fixtures::{
-    TestFleet, TestServer, create, destroy, fleet_of, name, now, pool, resize, server,
-};
 
 /// Size class, zone and fault of a generated server.
 type GeneratedServer = (usize, u8, u8);

@@ -1,5 +1,6 @@
 //! Planning a rolling reboot.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, pool, server};
 use pooldeck_model::{
     NodeStatus,
     host::{boot_problem::BootProblem, packages::PackageReport},
@@ -9,10 +10,7 @@ use pooldeck_planner::{
     plan::{Action, Confirmation, OnFailure, WarningKind, lint::lint},
 };
 
-use super::{
-    adopt::facts,
-    fixtures::{TestFleet, create, fleet_of, name, pool, server},
-};
+use super::adopt::facts;
 
 /// A pool with workers w4 to w6 and control planes counted from c1.
 pub(super) fn web(control_planes: u8) -> TestFleet {

@@ -1,16 +1,14 @@
 //! Planning a certificate renewal.
 
 use jiff::SignedDuration;
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, now, pool, server};
 use pooldeck_model::cluster::cluster_health::Certificate;
 use pooldeck_planner::{
     ops::{Create, Plan, RenewCerts},
     plan::{Confirmation, PlanError, lint::lint},
 };
 
-use super::{
-    adopt::facts,
-    fixtures::{TestFleet, create, fleet_of, name, now, pool, server},
-};
+use super::adopt::facts;
 
 /// A pool with the worker w4 and control planes counted from c1.
 fn web(control_planes: u8) -> TestFleet {

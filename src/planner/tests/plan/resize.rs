@@ -1,12 +1,11 @@
 //! Resizing and destroying pools, and cleaning up servers.
 
+use pooldeck_fixtures::{planning::*, preview::text};
 use pooldeck_model::{Bytes, Capacity, pool::labels::LabelSelector};
 use pooldeck_planner::{
     ops::Request,
     plan::{Confirmation, PlanContext, PlanSummary, sizing::offers},
 };
-
-use super::{fixtures::*, preview::text};
 
 #[test]
 fn grow_selects_closest_fit() {
@@ -310,7 +309,7 @@ fn clean_skips_api_without_control_plane() {
     ];
     let mut fixture = fleet_of(servers).pool("web", "s01", &["s02"]);
     let request = Request::Clean(pooldeck_planner::ops::Clean::new(name("s03")));
-    let deletes_node = |fixture: &super::fixtures::TestFleet| {
+    let deletes_node = |fixture: &pooldeck_fixtures::planning::TestFleet| {
         let plan = fixture.plan(&request).unwrap();
         let mut steps = plan.steps.iter();
         steps.any(|step| step.action == pooldeck_planner::plan::Action::RemoveNode)

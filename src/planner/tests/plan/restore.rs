@@ -1,12 +1,11 @@
 //! Planning a restore.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, now, pool, server};
 use pooldeck_model::{ArchiveSummary, ArchivedPool, Claim, Endpoint, Facts, Role};
 use pooldeck_planner::{
     ops::{Create, Plan, Request, Restore},
     plan::{Action, Confirmation, OnCancel, lint::lint},
 };
-
-use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, server};
 
 const CA: &str = "ca-of-web";
 

@@ -1,15 +1,15 @@
 //! Rebooting a server whose pod network a cleanup cannot remove.
 
+use pooldeck_fixtures::planning::{
+    TestFleet, destroy, fleet_of, name, pool, remove, resize, server,
+};
 use pooldeck_model::Cni;
 use pooldeck_planner::{
     ops::{Clean, Plan, Request},
     plan::{Action, lint::lint},
 };
 
-use super::{
-    adopt::facts,
-    fixtures::{TestFleet, destroy, fleet_of, name, pool, remove, resize, server},
-};
+use super::adopt::facts;
 
 fn web(cni: Cni) -> TestFleet {
     let mut fixture =

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, now, pool, server};
 use pooldeck_model::{NodeStatus, Repos, RunId, ScriptVerb, cluster::control_plane::Inspection};
 use pooldeck_planner::{
     ops::{Create, Plan, Reconfigure, RepairPool, Request, Upgrade},
@@ -13,8 +14,6 @@ use pooldeck_planner::{
     },
 };
 use serde_json::{Value, json};
-
-use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, server};
 
 /// A pool at v1.36.8 with workers w4 to w7 and control planes counted from c1.
 fn web(control_planes: u8) -> TestFleet {

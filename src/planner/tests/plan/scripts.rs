@@ -1,5 +1,6 @@
 //! The variables that step scripts receive.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, name, now, pool, resize, server};
 use pooldeck_model::{Epoch, FleetId, RunId, Script, ScriptVerb};
 use pooldeck_planner::{
     ops::{Plan, Request},
@@ -8,8 +9,6 @@ use pooldeck_planner::{
         script::{RunEnv, script},
     },
 };
-
-use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, resize, server};
 
 pub fn env() -> RunEnv {
     RunEnv {

@@ -1,5 +1,6 @@
 //! Hardening, single sign-on and the rotation of the encryption key.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, pool, server};
 use pooldeck_model::pool::security::{PoolSecurity, SecurityRequest};
 use pooldeck_planner::{
     ops::{Create, Plan, Reconfigure, Request, RotateEncryptionKey},
@@ -7,10 +8,7 @@ use pooldeck_planner::{
 };
 use serde_json::json;
 
-use super::{
-    fixtures::{TestFleet, create, fleet_of, pool, server},
-    scripts::{env, script_for},
-};
+use super::scripts::{env, script_for};
 
 fn with_provider(mut fixture: TestFleet, flags: &[&str]) -> TestFleet {
     let flags: Vec<_> = flags

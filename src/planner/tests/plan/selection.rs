@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use pooldeck_fixtures::planning::{
+    TestFleet, deployment, fleet_of, now, resize, resources, server,
+};
 use pooldeck_model::{
     Bytes, Capacity,
     cluster::{
@@ -19,8 +22,6 @@ use pooldeck_planner::{
     },
 };
 use proptest::{collection::vec, prelude::*, sample::select};
-
-use super::fixtures::{TestFleet, deployment, fleet_of, now, resize, resources, server};
 
 /// Cores and installed GiB.
 type Size = (u64, u64);

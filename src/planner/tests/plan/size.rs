@@ -1,8 +1,7 @@
 //! The serialized size of a plan, which is stored with every run and in every state backup.
 
+use pooldeck_fixtures::planning::{TestServer, fleet_of, name, resize, server};
 use pooldeck_planner::ops::{Plan, Request};
-
-use super::fixtures::{TestServer, fleet_of, name, resize, server};
 
 /// The size budget: a fixed part plus a part per worker.
 const BASE_BYTES: usize = 8_000;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pooldeck_fixtures::planning::{TestFleet, deployment, fleet_of, name, now, resources, server};
 use pooldeck_model::{
     Bytes, Capacity,
     cluster::scheduling::{PendingPods, Unmodelled},
@@ -10,8 +11,6 @@ use pooldeck_planner::plan::{
     PlanContext,
     pods::{PodImpact, scale_up},
 };
-
-use super::fixtures::{TestFleet, deployment, fleet_of, name, now, resources, server};
 
 fn web() -> TestFleet {
     let tainted = server("s04").taint("team=a:NoSchedule");

@@ -1,10 +1,9 @@
 //! Sizes as people state them, on servers that report less memory than they have installed.
 
+use pooldeck_fixtures::planning::{TestFleet, create, fleet_of, resize, server};
 use pooldeck_model::{Bytes, Diagnostic};
 use pooldeck_planner::ops::{Plan, Request, Resize};
 use proptest::prelude::*;
-
-use super::fixtures::{TestFleet, create, fleet_of, resize, server};
 
 /// A server's cores and installed GiB.
 type Model = (u32, u64);

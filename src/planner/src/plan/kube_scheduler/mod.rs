@@ -10,7 +10,7 @@
 //! with the same value of a topology label, such as a zone. An *anchor* is a pod that satisfies
 //! another's pod affinity.
 //!
-//! The filters follow kubernetes/pkg/scheduler/framework/plugins at v1.37. `tests/long scheduler`
+//! The filters follow kubernetes/pkg/scheduler/framework/plugins at v1.37. `cargo xtask scheduler`
 //! compares the predictions with the real scheduler.
 
 mod cluster;
