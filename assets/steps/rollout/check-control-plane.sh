@@ -91,6 +91,8 @@ require_space_for_etcd_copy() {
 # Prints the manifest that kubeadm would generate for etcd from the ClusterConfiguration $1. A dry run of
 # `kubeadm upgrade` omits it.
 generated_etcd_manifest() {
+    # The earlier dry run has deleted this directory.
+    mkdir -p "$work/etcd"
     # kubeadm reads this annotation too, because `extraArgs` can override the flag.
     address=$(sed -n 's/^.*kube-apiserver.advertise-address.endpoint: \(.*\):.*/\1/p' "$MANIFESTS/kube-apiserver.yaml")
     {
@@ -124,7 +126,7 @@ require_no_manual_edits() {
         say 'not comparing the manifests with kubeadm-config, because an earlier change is unfinished'
         return 0
     fi
-    mkdir -p "$work/etcd"
+    mkdir -p "$work"
     # shellcheck disable=SC2046 # no flag, or one word
     generated=$(KUBEADM_UPGRADE_DRYRUN_DIR=$work timeout 60 \
         kubeadm upgrade node phase control-plane --dry-run $(patches_flag) 2>&1 </dev/null) ||
