@@ -3,7 +3,7 @@
 //!
 //! Crash points are every commit (persisted or not), every remote command (before, during, after)
 //! and every poll of the event loop. Each command's connection is also cut. `cargo test` samples
-//! one scenario of each group, and `POOLDECK_CRASH=each` every scenario. `POOLDECK_CRASH=all` tries all
+//! one scenario of each group, and `POOLDECK_EXHAUSTIVE=1` every scenario. `POOLDECK_CRASH=all` tries all
 //! points, and more pairs of crashes.
 
 pub mod control_planes;
@@ -17,6 +17,7 @@ mod suspend;
 
 use std::time::Duration;
 
+use pooldeck_fixtures::sampling;
 use pooldeck_model::{Role, ScriptVerb};
 use pooldeck_planner::{ops::Request, plan::Action};
 use pooldeck_sim::{Disconnect, ScriptFault, prng::Prng};
@@ -40,12 +41,12 @@ pub fn remove_worker(site: &TestSite, name: &str) -> Request {
     Request::Resize(params)
 }
 
-fn is_exhaustive() -> bool {
+fn tries_every_point() -> bool {
     std::env::var("POOLDECK_CRASH").is_ok_and(|value| value == "all")
 }
 
 fn tries_each_scenario() -> bool {
-    is_exhaustive() || std::env::var("POOLDECK_CRASH").is_ok_and(|value| value == "each")
+    tries_every_point() || sampling::is_exhaustive()
 }
 
 const CUTS: [Disconnect; 3] = [Disconnect::Before, Disconnect::During, Disconnect::After];
@@ -70,7 +71,7 @@ fn crash_points(baseline: &Baseline) -> [Vec<CrashPoint>; 4] {
 
 /// Returns the sampling step: 1 with `POOLDECK_CRASH=all`, else `otherwise`.
 pub fn stride(otherwise: usize) -> usize {
-    if is_exhaustive() { 1 } else { otherwise }
+    if tries_every_point() { 1 } else { otherwise }
 }
 
 /// Picks evenly spaced points. The step is never a multiple of 3, so that before, during and after
@@ -118,7 +119,7 @@ fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>
 /// run without crashes.
 ///
 /// By default, the first scenario runs once with one crash and, if `pairs` is not 0, once with two crashes.
-/// With `POOLDECK_CRASH=each`, every scenario does. With `POOLDECK_CRASH=all`, each runs up to `points` times for each kind of [`CrashPoint`], and
+/// With `POOLDECK_EXHAUSTIVE=1`, every scenario does. With `POOLDECK_CRASH=all`, each runs up to `points` times for each kind of [`CrashPoint`], and
 /// `pairs` times with two crashes.
 #[expect(clippy::print_stdout, reason = "the counts are test output")]
 fn check_crashes(scenarios: &[Scenario], points: usize, pairs: usize) {
@@ -131,7 +132,7 @@ fn check_crashes(scenarios: &[Scenario], points: usize, pairs: usize) {
     let mut trials = Vec::new();
     for (number, baseline) in baselines.iter().enumerate() {
         println!("{:?}: {:?}", baseline.scenario, baseline.counts);
-        if is_exhaustive() {
+        if tries_every_point() {
             trials.extend(single_crashes(baseline, points));
             trials.extend(double_crashes(baseline, pairs, number as u64));
         } else {
@@ -155,7 +156,7 @@ fn crash_while_an_operator_intervenes_reaches_baseline_state() {
 /// Runs only with `POOLDECK_CRASH=all`.
 #[test]
 fn crash_during_a_drill_reaches_baseline_state() {
-    if is_exhaustive() {
+    if tries_every_point() {
         check_crashes(&[Scenario::Drill], 60, 0);
     }
 }
@@ -219,7 +220,11 @@ fn crash_during_shutdown_or_start_reaches_baseline_state() {
 #[test]
 fn crash_during_large_create_reaches_baseline_state() {
     if tries_each_scenario() {
-        check_crashes(&[Scenario::Large], 8, if is_exhaustive() { 2 } else { 0 });
+        check_crashes(
+            &[Scenario::Large],
+            8,
+            if tries_every_point() { 2 } else { 0 },
+        );
     }
 }
 

@@ -19,6 +19,7 @@ use pooldeck_external::{
     k8s::{ClusterApi, SessionError, WatchError, replacements::CheckRequests},
     ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
+use pooldeck_fixtures::sampling::sample;
 use pooldeck_model::{ClusterStatus, Pool, Script, Server};
 use pooldeck_sim::{
     Simulator,
@@ -296,7 +297,7 @@ fn run_isolated(
 
 #[test]
 fn resumed_stale_captain_changes_nothing() {
-    for scenario in [Scenario::Create, Scenario::Shrink] {
+    for scenario in sample(1, [Scenario::Create, Scenario::Shrink]) {
         let (expected, commits, commands) = run_isolated(scenario, SuspendPoint::Never, None);
         let few = |all: u64| usize::try_from(all.div_ceil(4)).unwrap();
         let at = |all: u64| (0..all).step_by(stride(few(all)));
@@ -304,7 +305,7 @@ fn resumed_stale_captain_changes_nothing() {
         let points = points.chain(at(commands).map(SuspendPoint::Command));
         // The successor gets the lease after 10 seconds and works for the next 5.
         let delays = [None, Some(11), Some(13), Some(16)].map(|it| it.map(Duration::from_secs));
-        let trials: Vec<_> = points.zip(delays.into_iter().cycle()).collect();
+        let trials = sample(3, points.zip(delays.into_iter().cycle()));
         let states = parallel_map(&trials, |(point, delay)| {
             run_isolated(scenario, *point, *delay).0
         });

@@ -7,6 +7,7 @@ use std::{
 
 use jiff::SignedDuration;
 use pooldeck_captain::{CaptainOptions, ExitReason, captain};
+use pooldeck_fixtures::sampling::is_exhaustive;
 use pooldeck_model::{
     Automation::AutoHeal, AutomationMode, Bytes, ConnectErrorKind, ScriptVerb, ServerName,
     host::power::PowerAction,
@@ -388,7 +389,8 @@ async fn plain_stop_halts_an_automatic_run_and_a_cancelled_one_is_not_repeated()
 /// `POOLDECK_CRASH=all` covers every commit instead of a sample.
 #[test]
 fn heal_survives_a_crash_at_any_commit() {
-    for point in (0..).step_by(crate::crash::stride(7)) {
+    let step = crate::crash::stride(if is_exhaustive() { 7 } else { 21 });
+    for point in (0..).step_by(step) {
         // Dropping the runtime stops the site's captain.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pooldeck_cluster::api::{Refusal, RefusedBy};
+use pooldeck_fixtures::sampling::sample;
 use pooldeck_model::{
     Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName, cluster::termination::Termination,
 };
@@ -688,7 +689,7 @@ async fn await_cause(site: &TestSite, run: RunId, server: &ServerName, cause: &s
 
 #[tokio::test(start_paused = true)]
 async fn every_answer_works_for_every_cause() {
-    for cause in [
+    let causes = [
         "multiple-pdbs",
         "finalizers",
         "grace-period",
@@ -699,7 +700,8 @@ async fn every_answer_works_for_every_cause() {
         "recreated",
         "api-error",
         "force-refused",
-    ] {
+    ];
+    for cause in sample(1, causes) {
         for answer in ["skip", "cancel", "force"] {
             let site = Scenario::Shrink.setup().await.at_default_rates();
             let captain = site.captain();

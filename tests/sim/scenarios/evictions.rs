@@ -1,5 +1,6 @@
 //! How a drain treats each kind of workload, also while its writes fail.
 
+use pooldeck_fixtures::sampling::sample;
 use pooldeck_model::{Bytes, ServerName};
 use pooldeck_planner::ops::{Request, Resize};
 use pooldeck_sim::{
@@ -53,7 +54,7 @@ fn ready_pods(site: &TestSite) -> usize {
 /// The invariants check the pace of the evictions.
 #[tokio::test(start_paused = true)]
 async fn replicas_move_one_at_a_time_despite_conflicts_and_lost_responses() {
-    for owner in [PodController::Deployment, PodController::StatefulSet] {
+    for owner in sample(1, [PodController::Deployment, PodController::StatefulSet]) {
         for fault in [
             None,
             Some(ApiFault::Conflicts),

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use jiff::SignedDuration;
+use pooldeck_fixtures::sampling::sample;
 use pooldeck_model::{AutomationMode, Bytes, Role, RunId, ServerName, ServerState, server_state};
 use pooldeck_planner::{
     ops::{Maintain, Request, Return},
@@ -418,7 +419,7 @@ async fn maintain_and_return_survive_crash_at_any_commit() {
     run_to_success(&baseline, &return_request(&server), "undisturbed").await;
     let commits = baseline.store.commits.load(Ordering::SeqCst);
     captain.abort();
-    for at in 0..commits {
+    for at in sample(2, 0..commits) {
         for written in [false, true] {
             let context = format!("killed at commit {at} of {commits} (written: {written})");
             let site = TestSite::new(18, 3).without_stretching();
@@ -436,7 +437,7 @@ async fn maintain_and_return_survive_crash_at_any_commit() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_maintenance_uncordons_after_crash_at_any_commit() {
     // Slightly more commits than a cancelled run makes.
-    for at in 0..18 {
+    for at in sample(2, 0..18) {
         let site = TestSite::new(18, 3).without_stretching();
         let pods = (10, Bytes(1 << 20));
         site.sim.deploy("web", "db/hold", 12, Some(12), pods);

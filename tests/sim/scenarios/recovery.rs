@@ -9,6 +9,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use pooldeck_captain::{CaptainOptions, InventoryProvider, captain};
+use pooldeck_fixtures::sampling::{is_exhaustive, sample};
 use pooldeck_model::{
     Bytes, Capacity, Epoch, PoolName, Quarantine, Role, RunId, ScriptVerb, ServerName, ServerState,
     server_state,
@@ -235,7 +236,7 @@ async fn recover_at_each_commit(backups: Backups) -> usize {
     } else {
         (0, 13)
     };
-    for (name, request) in requests() {
+    for (name, request) in sample(1, requests()) {
         for at in (first..).step_by(stride(step)) {
             let context = format!("{name}: lost at commit {at}, backups: {backups:?}");
             let trial = lose_and_recover(name, request.clone(), at, backups, context.clone());
@@ -249,7 +250,8 @@ async fn recover_at_each_commit(backups: Backups) -> usize {
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    assert!(8 < tried, "only {tried} losses");
+    let expected = if is_exhaustive() { 9 } else { 1 };
+    assert!(tried >= expected, "only {tried} losses");
     open_runs
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
-use pooldeck_fixtures::fleet;
+use pooldeck_fixtures::{fleet, sampling::sample};
 use pooldeck_model::usage::{Ratio, Utilization};
 use pooldeck_status::{FleetStatus, ResourceTotals, Total};
 use pooldeck_tui::Msg;
@@ -69,7 +69,7 @@ fn overview_shows_cores_and_gib_at_every_width() {
 
     for (status, amounts) in [(fleet::world(), small), large_pools(12)] {
         let mut ui = Driver::on(status, "");
-        for width in WIDTHS {
+        for width in sample(12, WIDTHS) {
             assert_amounts(&ui.text_at(width, 24), &amounts);
         }
     }
@@ -116,7 +116,7 @@ fn widening_removes_nothing_from_a_table() {
         (Driver::on(long_history(), "5"), "EVENT"),
     ] {
         let mut before = BTreeSet::new();
-        for width in WIDTHS {
+        for width in sample(12, WIDTHS) {
             let screen = ui.text_at(width, 24);
             let words = table_words(&screen, heading);
             assert!(words.contains(heading), "{screen}");

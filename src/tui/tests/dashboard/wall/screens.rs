@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use pooldeck_fixtures::{fleet, fleet::ago};
+use pooldeck_fixtures::{fleet, fleet::ago, sampling::sample};
 use pooldeck_model::{BackupStatus, usage::Ratio};
 use pooldeck_status::{AlertKind, Health};
 use pooldeck_tui::wall::{WallEffect, WallMsg, WallView, update, view::WallPool};
@@ -72,7 +72,7 @@ fn tiles_show_cores_and_gib_at_every_width() {
         let mut model = model_with(view);
         model.console = console;
 
-        for width in WIDTHS {
+        for width in sample(12, WIDTHS) {
             // A console has no arrow.
             let screen = text(&model, width, height).replace('>', "→");
             assert_amounts(&screen, &amounts);
