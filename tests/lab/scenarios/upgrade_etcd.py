@@ -52,7 +52,7 @@ class UpgradeEtcd(PreviousRelease):
         original = self.kubectl("-n kube-system get configmap kubeadm-config -o jsonpath={.data.ClusterConfiguration}")
         flags = "[{name: experimental-warning-apply-duration, value: 200ms}, {name: log-level, value: info}]"
         self.set_cluster_configuration(original.replace("  local:\n", f"  local:\n    extraArgs: {flags}\n"))
-        output = self.lab.pooldeck("run", "resume", self.last_run()["id"], "--wait", code=3)
+        output = self.lab.pooldeck("run", "resume", self.last_run()["id"], "--yes", "--wait", code=3)
         self.assertIn("--experimental-warning-apply-duration", output)
         self.assertNotIn("--log-level", output)
 
@@ -62,7 +62,7 @@ class UpgradeEtcd(PreviousRelease):
     def test_4_upgrade_survives_a_power_loss(self):
         run_id = self.last_run()["id"]
         with Writer(self.lab, "web") as writer, raised_alerts(self.lab) as alerts:
-            self.lab.pooldeck("run", "resume", run_id, "--no-wait")
+            self.lab.pooldeck("run", "resume", run_id, "--yes")
 
             # The new etcd has just opened the old data, and kubeadm has yet to replace the other components.
             new_etcd = "wget -qO- -T 2 -t 1 http://127.0.0.1:2381/metrics | grep 'server_version=\"3.7'"
