@@ -3,7 +3,7 @@
 # If the control plane does not become healthy, its previous manifests are restored.
 # Facts: this kubeadm phase restarts only the components whose manifests differ. Renewing a certificate keeps its names,
 # so new names need a new one. kube-apiserver and etcd reload their certificates without a restart.
-# include: rollout-lib
+# include: etcd-lib rollout-lib
 work=/run/pooldeck/reconfigure
 previous=$STATE/kept/manifests
 pki=/etc/kubernetes/pki
