@@ -78,6 +78,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
 /// Delay between reconnection attempts during a planned reboot, whose node is out of service meanwhile.
 const REBOOT_RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many refusals in a row, a firewall may be limiting the rate. `ufw limit` rejects a client until it
+/// makes fewer than six attempts in 30 seconds.
+const MAX_QUICK_REFUSALS: usize = 15;
 /// How often an inconclusive check runs before the step is rescheduled.
 const MAX_CHECK_ATTEMPTS: u32 = 3;
 /// How often etcd is inspected before a step refuses to stop a member. The previous member may
@@ -805,13 +808,7 @@ impl StepTask {
             return Some(self.failed(error.into()));
         }
 
-        let backoff = RECONNECT_BACKOFF_SECS[outage.attempts.min(RECONNECT_BACKOFF_SECS.len() - 1)];
-        let mut pause = Duration::from_secs(backoff);
-        if self.step.effect() == NodeEffect::Reboots {
-            pause = pause.min(REBOOT_RECONNECT_INTERVAL);
-        }
-
-        outage.attempts += 1;
+        let pause = outage.next_pause(error.kind, self.step.effect() == NodeEffect::Reboots);
         // Do not log a single transient failure.
         if outage.attempts == 2 {
             let server = &host.name;
@@ -1125,9 +1122,30 @@ struct ConnectionOutage {
     /// The time up to which the outage has been added to the step's deadline.
     last: Option<Timestamp>,
     attempts: usize,
+    /// How many of the last attempts were refused.
+    refusals: usize,
 }
 
 impl ConnectionOutage {
+    /// Counts a failed attempt, and returns the delay before the next one.
+    fn next_pause(&mut self, failure: ConnectErrorKind, is_rebooting: bool) -> Duration {
+        let backoff = RECONNECT_BACKOFF_SECS[self.attempts.min(RECONNECT_BACKOFF_SECS.len() - 1)];
+        let backoff = Duration::from_secs(backoff);
+
+        self.attempts += 1;
+        if failure == ConnectErrorKind::Refused {
+            self.refusals += 1;
+        } else {
+            self.refusals = 0;
+        }
+
+        if is_rebooting && self.refusals <= MAX_QUICK_REFUSALS {
+            backoff.min(REBOOT_RECONNECT_INTERVAL)
+        } else {
+            backoff
+        }
+    }
+
     /// Records the failure of a call made at `called_at`. A call that produced output or ran for
     /// long had a working connection, so it starts a new outage.
     fn call_failed(&mut self, called_at: Timestamp, had_output: bool, now: Timestamp) {
@@ -1145,6 +1163,20 @@ type HostFailure<'a> = (&'a Server, TransportError);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reconnects_during_a_reboot_slow_down_for_a_rate_limit() {
+        let mut outage = ConnectionOutage::default();
+        let mut last_pause = |failure, attempts| {
+            let pauses = (0..attempts).map(|_| outage.next_pause(failure, true).as_secs());
+            pauses.fold(0, |_, pause| pause)
+        };
+
+        assert_eq!(last_pause(ConnectErrorKind::Unreachable, 100), 1);
+        assert_eq!(last_pause(ConnectErrorKind::Refused, 15), 1);
+        assert_eq!(last_pause(ConnectErrorKind::Refused, 1), 8);
+        assert_eq!(last_pause(ConnectErrorKind::Unreachable, 1), 1);
+    }
 
     #[test]
     fn distant_failures_are_separate_outages() {
