@@ -223,6 +223,8 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
     let Intent::Command(kind) = arguments.resolve(&state)? else {
         return Err(session::unexpected_result());
     };
+    // A damaged store must not prevent the stop.
+    let before = opened.snapshot().ok();
     let accepted = session::submit(ctx, &opened, kind)?;
     ctx.done(accepted.to_string())?;
 
@@ -235,8 +237,14 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
     for run in snapshot.runs.values() {
         // A plain stop lets an operator's run finish.
         let is_advancing = run.is_open() && run.rollback.is_none() && run.paused.is_none();
-        let is_exempt = snapshot.stop.is_some() && snapshot.stop_of(run).is_none();
-        if !is_advancing || is_exempt {
+        let is_affected = if snapshot.stop.is_some() {
+            snapshot.stop_of(run).is_some()
+        } else {
+            before
+                .as_ref()
+                .is_some_and(|old| old.stop_of(run).is_some())
+        };
+        if !is_advancing || !is_affected {
             continue;
         }
 

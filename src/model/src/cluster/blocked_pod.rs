@@ -107,7 +107,7 @@ impl BlockCause {
             Self::Annotation => "an annotation against evictions".to_owned(),
             Self::Recreated => "a recreated pod".to_owned(),
             Self::ApiError { .. } | Self::ForceRefused { .. } => "an API error".to_owned(),
-            Self::Replacement { .. } => "a missing replacement pod".to_owned(),
+            Self::Replacement { .. } => "a replacement pod that is not Ready".to_owned(),
             Self::LastReadyPod { .. } => "a Deployment's last Ready pod".to_owned(),
             Self::ClosedGate { .. } => "a closed gate".to_owned(),
         }

@@ -37,7 +37,8 @@ fn describe_waste(goal: &Goal, choice: &Choice<'_>) -> String {
         return format!("the least disruption: {servers} join or leave");
     }
 
-    let added = worker_option::total(&choice.moved).only_resources_of(goal.amount);
+    // Previews show usable memory.
+    let added = worker_option::usable_total(&choice.moved).only_resources_of(goal.amount);
     match added.saturating_sub(goal.amount).format_nonzero() {
         Some(surplus) => format!("the least waste: {servers}, {surplus} more than needed"),
         None => format!("the least waste: {servers}, no surplus"),
