@@ -39,7 +39,12 @@ class Readme(WorkstationScenario):
     def test_2_commands(self):
         terminal = self.log_in()
         terminal.run("cd pooldeck && TIMEFORMAT='seconds=%0R cpu=%0U+%0S'")
-        for command in commands(ROOT / "README.md"):
+        all_commands = list(commands(ROOT / "README.md"))
+        # This one needs a cluster, so it runs once the pool exists.
+        preview = next(command for command in all_commands if "--kubeconfig" in command)
+        all_commands.remove(preview)
+
+        for command in all_commands:
             if command.startswith("cargo ") and not COMPILES:
                 continue
             print(f"\n$ {command}", end=" ", flush=True)
@@ -52,6 +57,8 @@ class Readme(WorkstationScenario):
                 self.use_lab_sources(terminal)
             elif command.startswith("kubectl"):
                 self.assertEqual(output.count(" Ready "), 2, output)
+                worker = next(line.split()[0] for line in output.splitlines() if " Ready " in line and "control-plane" not in line)
+                self.assertIn(worker, terminal.run(preview.replace("cargo run --", "pooldeck").replace("NODE", worker)))
         self.assertEqual([self.lab.leftovers(server) for server in SERVERS], [[]] * len(SERVERS))
 
     def build(self, terminal: Terminal, command: str):
