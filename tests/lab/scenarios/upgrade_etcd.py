@@ -72,7 +72,9 @@ class UpgradeEtcd(PreviousRelease):
             eventually("the other two accept writes", lambda: len(writer.acknowledged) > written + 100)
             self.lab.ctl("on", "s22")
 
-            self.lab.pooldeck("run", "show", run_id, "--wait", timeout=1800)
+            # Someone may be working on a server that has rebooted, so the run asks before it continues.
+            self.assertIn("was rebooted", self.lab.pooldeck("run", "show", run_id, "--wait", code=3))
+            self.lab.pooldeck("run", "resume", run_id, "--yes", "--wait", timeout=1800)
 
         self.assertEqual(self.last_run()["outcome"], "succeeded")
         self.assert_upgraded()
