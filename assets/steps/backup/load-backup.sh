@@ -35,6 +35,7 @@ apply() {
     done
     write_configuration
     find_etcd_image
+    drop_rejected_etcd_flags
     test_snapshot
     [ -z "${POOLDECK_ETCD_MEMBERS:-}" ] || restore_member
     sync -f "$RESTORE"
@@ -84,6 +85,9 @@ write_configuration() {
     keep_encryption
     [ -z "${POOLDECK_PATCH:-}" ] || cluster=$(edited "$cluster") ||
         fail "cannot apply the pool's security settings to the backup" 'choose another backup'
+    save_configuration
+}
+save_configuration() {
     write_file "$RESTORE/cluster.yaml" 600 "$cluster"
     write_file "$RESTORE/init.yaml" 600 "$POOLDECK_INIT
 ---
@@ -127,6 +131,32 @@ find_etcd_image() {
             retry_later "$(with_cause 'failed to pull the images' "$RESTORE/output" rror)" \
                 'check that this server reaches the registry'
     fi
+}
+
+# A backup from before an upgrade can have flags that this etcd no longer has. With --version, etcd parses its flags,
+# and exits with 2 if it rejects one. Only names are printed, because a value may be a secret.
+drop_rejected_etcd_flags() {
+    names=$(say "$cluster" | yaml_query '{.etcd.local.extraArgs[*].name}') ||
+        retry_later "cannot read etcd's flags"
+    index=0 accepted='' dropped=''
+    for name in $names; do
+        value=$(say "$cluster" | yaml_query "{.etcd.local.extraArgs[$index].value}") &&
+            element=$(say "$cluster" | yaml_query "{.etcd.local.extraArgs[$index]}") ||
+            retry_later "cannot read etcd's flags"
+        index=$((index + 1)) etcd_status=0
+        in_etcd_image --rm etcd "--$name=$value" --version >/dev/null 2>&1 || etcd_status=$?
+        case $etcd_status in
+            0) accepted=${accepted:+$accepted,}$element ;;
+            2) dropped="$dropped --$name" ;;
+            *) retry_later "cannot start etcd to check its flags" 'check `journalctl -u containerd`' ;;
+        esac
+    done
+    [ -n "$dropped" ] || return 0
+
+    cluster=$(say "$cluster" | patch_yaml "{\"etcd\":{\"local\":{\"extraArgs\":[$accepted]}}}") ||
+        retry_later "cannot change etcd's flags"
+    save_configuration
+    say "removed flags that this version of etcd rejects:$dropped"
 }
 
 # in_etcd_image -d|--rm PROGRAM ARGUMENT...: $RESTORE is mounted at /restore.

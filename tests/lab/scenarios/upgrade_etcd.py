@@ -91,6 +91,8 @@ class UpgradeEtcd(PreviousRelease):
 
         self.assertEqual(self.values("secrets", ".items[*].metadata.name"), {"before"})
         self.assertEqual(self.etcd_versions(), {"3.7"})
+        # The backup has both flags of test 3, and etcd 3.7 accepts only one.
+        self.assertIn("--log-level=info", self.lab.sh("s21", "pgrep -ax etcd"))
         self.assert_upgraded()
         self.pool("test")
 

@@ -31,6 +31,11 @@ spec:
 
 /// Returns a running control plane, and the step that loads a backup of it.
 fn host_with_backup() -> (Host, Step) {
+    host_with_configuration("apiServer: {extraArgs: [{name: v, value: '2'}]}")
+}
+
+/// Returns a control plane, and the step that loads a backup with these `settings` of kubeadm.
+fn host_with_configuration(settings: &str) -> (Host, Step) {
     let mut host = Host::control_plane();
     host.system.etcd.members.truncate(1);
     host.system.runtime.images.insert(ETCD_IMAGE.to_owned());
@@ -45,11 +50,10 @@ fn host_with_backup() -> (Host, Step) {
     boot(&mut host);
 
     let key = host.root().real_path(ENCRYPTION_CONFIG);
-    let configuration =
-        "kind: ClusterConfiguration\napiServer: {extraArgs: [{name: v, value: '2'}]}\n";
+    let configuration = format!("kind: ClusterConfiguration\n{settings}\n");
     for (name, text) in [
         ("etcd.db", "snapshot"),
-        ("kubeadm.yaml", configuration),
+        ("kubeadm.yaml", &configuration),
         ("kubelet.yaml", "kind: KubeletConfiguration\n"),
         ("manifests/kube-apiserver.yaml", ENCRYPTING_API_SERVER),
         (&format!("files{}", key.display()), "secret key\n"),
@@ -88,6 +92,9 @@ fn run_etcd_image(call: &Call, system: &mut System, root: &Root) -> Option<Reply
     }
     if system.runtime.containers.contains_key(name) {
         return Some(Reply::error("ctr: container already exists"));
+    }
+    if call.has("--version") {
+        return Some(Reply::exit(if call.has("--removed=1") { 2 } else { 0 }, ""));
     }
     if call.has("snapshot") {
         let directory = call.option("--data-dir")?.replace("/restore", RESTORE);
@@ -217,6 +224,19 @@ fn loads_a_backup_without_changing_the_pool_after_any_fault() {
         })
         .when_done(assert_loaded)
         .run();
+}
+
+#[test]
+fn removes_only_the_flags_that_a_newer_etcd_rejects() {
+    let flags = "[{name: removed, value: '1'}, {name: log-level, value: info}]";
+    let (mut host, load) =
+        host_with_configuration(&format!("etcd: {{local: {{extraArgs: {flags}}}}}"));
+
+    host.execute(&load).assert_done();
+
+    let configuration = host.root().read(&format!("{RESTORE}/init.yaml")).unwrap();
+    assert!(configuration.contains("log-level"), "{configuration}");
+    assert!(!configuration.contains("removed"), "{configuration}");
 }
 
 #[test]
