@@ -36,7 +36,8 @@ use pooldeck_model::{
     text::json_bytes,
 };
 use pooldeck_state::store::{Revision, record::ServerRecord, snapshot::Snapshot};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::json;
 
 use super::{Evidence, RecoveryKey, saved_pool::SavedPool};
 
@@ -123,7 +124,7 @@ impl ServerHistory {
 /// The fields of a [`Pool`] that `pool set` changes, and its security settings and schedules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolConfiguration {
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "with_patching")]
     settings: PoolSettings,
     #[serde(default)]
     security: PoolSecurity,
@@ -134,6 +135,13 @@ pub struct PoolConfiguration {
     /// Set instead of `adjustment` in a backup from before store format 24.
     #[serde(default, skip_serializing)]
     resized_by_schedule: bool,
+}
+
+/// Also writes the default patching settings, without which release 0.2.0 cannot read a backup.
+fn with_patching<S: Serializer>(settings: &PoolSettings, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut fields = json!(settings);
+    fields["patching"] = json!(settings.patching);
+    fields.serialize(serializer)
 }
 
 /// Omits the schedules that are out of bounds. A backup from before store format 22 can have some, and
@@ -326,9 +334,15 @@ impl SavedConfiguration {
 mod tests {
     use pooldeck_model::{AutomationSettings, pool::patching::PatchingSettings};
     use pooldeck_state::store::memory::MemoryStore;
-    use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn default_patching_settings_are_written() {
+        let stored = json!({"protected": true, "automation": AutomationSettings::default()});
+        let pool = PoolConfiguration::deserialize(stored).unwrap();
+        assert_eq!(json!(pool)["patching"], json!(PatchingSettings::default()));
+    }
 
     #[test]
     fn configuration_of_format_21_keeps_its_quotas_and_valid_schedules() {
