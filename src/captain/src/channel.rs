@@ -31,7 +31,7 @@ pub enum CaptainInput {
     /// A step task has exited.
     TaskExited {
         run: RunId,
-        job: ReadyStep,
+        ready: ReadyStep,
     },
     /// One line of a step's output.
     Line {

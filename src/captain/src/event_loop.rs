@@ -320,8 +320,8 @@ impl Captain {
                 }
                 ack.send(()).ok();
             }
-            CaptainInput::TaskExited { run, job } => {
-                self.engine.on_task_exit(run, job);
+            CaptainInput::TaskExited { run, ready } => {
+                self.engine.on_task_exit(run, ready);
                 let stored = self.state.snapshot.runs.get(&run);
                 if !stored.is_some_and(Run::is_open) {
                     self.cache.release_run(run);
@@ -656,10 +656,10 @@ impl Captain {
             .is_some_and(|step| step.policy.power_off_s.is_some());
         run.ready(now)
             .iter()
-            .filter(|job| job.step == step && job.verb == verb)
-            .any(|job| {
+            .filter(|ready| ready.step == step && ready.verb == verb)
+            .any(|ready| {
                 // Only the first attempt cuts the power.
-                let changes_power = cuts_power && job.attempt == 1;
+                let changes_power = cuts_power && ready.attempt == 1;
                 !changes_power || !self.is_held(JobKind::PowerChange)
             })
     }

@@ -58,7 +58,7 @@ const FIRST_BMC_READING_WAIT: SignedDuration = SignedDuration::from_mins(1);
 /// An attempt of a step that needs a task.
 #[derive(Clone, Copy)]
 struct Attempt {
-    job: ReadyStep,
+    ready: ReadyStep,
     /// Its start is already journaled, so the task reattaches to it.
     resumed: bool,
 }
@@ -112,9 +112,9 @@ impl Engine {
     }
 
     /// Frees the slot of a task, which may let another step start.
-    pub fn on_task_exit(&mut self, run: RunId, job: ReadyStep) {
+    pub fn on_task_exit(&mut self, run: RunId, ready: ReadyStep) {
         self.last_scan = None;
-        self.running.remove(&(run, job.step));
+        self.running.remove(&(run, ready.step));
         while self.tasks.try_join_next().is_some() {}
     }
 
@@ -160,7 +160,7 @@ impl Engine {
                     self.spawn(run, task, Some(error));
                 } else {
                     self.awaiting_fence
-                        .insert((run.id(), attempt.job.step), host.clone());
+                        .insert((run.id(), attempt.ready.step), host.clone());
                     all_started = false;
                 }
             }
@@ -178,15 +178,15 @@ impl Engine {
 
     /// Spawns the task. With a `fence_error`, it fails the step instead of running its scripts.
     fn spawn(&mut self, run: &Run, task: StepTask, fence_error: Option<Diagnostic>) {
-        let job = task.job;
-        let span = activity_log::step_span(run, &task.step, job.attempt);
+        let ready = task.ready;
+        let span = activity_log::step_span(run, &task.step, ready.attempt);
         let run = run.id();
         let abandon = CancellationToken::new();
         let control = TaskControl {
             interrupt: task.interrupt.clone(),
             abandon: abandon.clone(),
         };
-        self.running.insert((run, job.step), control);
+        self.running.insert((run, ready.step), control);
 
         let sender = self.sender.clone();
         let reporter = task.reporter.clone();
@@ -206,7 +206,7 @@ impl Engine {
             {
                 reporter.report_panic(server).await;
             }
-            drop(sender.send(CaptainInput::TaskExited { run, job }).await);
+            drop(sender.send(CaptainInput::TaskExited { run, ready }).await);
         });
     }
 
@@ -252,12 +252,15 @@ impl Engine {
                 continue;
             }
 
-            let job = ReadyStep {
+            let ready = ReadyStep {
                 step: step.id,
                 verb,
                 attempt: progress.attempt,
             };
-            attempts.push(Attempt { job, resumed: true });
+            attempts.push(Attempt {
+                ready,
+                resumed: true,
+            });
         }
         attempts
     }
@@ -271,7 +274,7 @@ impl Engine {
         let mut busy = BTreeSet::new();
         let orphaned = orphaned
             .iter()
-            .filter_map(|attempt| run.plan().step(attempt.job.step));
+            .filter_map(|attempt| run.plan().step(attempt.ready.step));
         for step in self.running_steps(run).chain(orphaned) {
             *by_action.entry(step.action).or_default() += 1;
             kubectl_steps += usize::from(step.action.runs_on() == RunsOn::ControlPlane);
@@ -279,15 +282,15 @@ impl Engine {
         }
 
         // Cordon first, so that evicted pods do not land on a node that is drained next.
-        let mut ready = run.ready(now);
-        ready.sort_by_key(|job| {
-            let step = run.plan().step(job.step);
+        let mut steps = run.ready(now);
+        steps.sort_by_key(|ready| {
+            let step = run.plan().step(ready.step);
             step.is_none_or(|step| step.effect() != NodeEffect::Cordons)
         });
 
         let mut attempts = Vec::new();
-        for job in ready {
-            let Some(step) = run.plan().step(job.step) else {
+        for ready in steps {
+            let Some(step) = run.plan().step(ready.step) else {
                 continue;
             };
             let same_action = by_action.entry(step.action).or_default();
@@ -303,7 +306,7 @@ impl Engine {
             *same_action += 1;
             kubectl_steps += usize::from(uses_kubectl);
             attempts.push(Attempt {
-                job,
+                ready,
                 resumed: false,
             });
         }
@@ -358,11 +361,11 @@ impl Engine {
         &self,
         state: &CaptainState,
         run: &Run,
-        Attempt { job, resumed }: Attempt,
+        Attempt { ready, resumed }: Attempt,
         holder: &str,
         now: Timestamp,
     ) -> Option<StepTask> {
-        let mut step = run.plan().step(job.step)?.clone();
+        let mut step = run.plan().step(ready.step)?.clone();
         let fleet = &state.snapshot.fleet;
         let target = target_of(state, run, &step)?;
 
@@ -397,15 +400,15 @@ impl Engine {
         }
 
         // The planned timeout of such a step is for starting pods, and applies only to `apply`.
-        if job.verb == ScriptVerb::Undo && step.action.spec().awaits_pods {
+        if ready.verb == ScriptVerb::Undo && step.action.spec().awaits_pods {
             step.timeout_s = step.action.spec().timeout_s;
         }
 
         let env = state.run_env(run, holder, now);
-        let secret_script = StepTask::secret_script_for(&step, job.verb, &env);
+        let secret_script = StepTask::secret_script_for(&step, ready.verb, &env);
         let needs_control_plane =
             step.action.runs_on() == RunsOn::ControlPlane || secret_script.is_some();
-        let progress = run.progress_at_start(job.step, state.epoch, now)?;
+        let progress = run.progress_at_start(ready.step, state.epoch, now)?;
         let control_plane = if needs_control_plane {
             let required = match &step.policy.secret_source {
                 Some(source) => Some(source),
@@ -418,7 +421,7 @@ impl Engine {
             None
         };
 
-        let started_at = timeout_start(run, &progress, job.verb).unwrap_or(now);
+        let started_at = timeout_start(run, &progress, ready.verb).unwrap_or(now);
         add_hold_env(&mut step, run, started_at, now);
         if let Some(pool) = &run.plan().pool
             && let Some(status) = state.snapshot.observed.servers.get(&target.name)
@@ -440,19 +443,19 @@ impl Engine {
             (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
             _ => &target,
         };
-        let reconnect_budget = self.reconnect_budget(state, &step, job.verb, host, now);
+        let reconnect_budget = self.reconnect_budget(state, &step, ready.verb, host, now);
         let bind = |script: Script, host: &Server| state.bind_to_machine(script, &host.name);
         let script_for = |verb| bind(script::script(&step, verb, &env, run.plan()), host);
         let mut check = script_for(ScriptVerb::Check);
-        let action_script = script_for(job.verb);
-        if job.verb == ScriptVerb::Undo {
+        let action_script = script_for(ready.verb);
+        if ready.verb == ScriptVerb::Undo {
             // The same `check` verifies both verbs, so it must be told that this is a rollback.
             check = check.with("POOLDECK_UNDONE", &1);
         }
         let secret_script = secret_script.zip(control_plane.as_ref());
 
         // Only the first attempt cuts the power, so that a retry does not cause a second outage.
-        let power_cut = if job.attempt == 1 {
+        let power_cut = if ready.attempt == 1 {
             PowerCut::new(&self.bmcs, state, &step, &progress, now)
         } else {
             None
@@ -461,12 +464,12 @@ impl Engine {
         Some(StepTask {
             transport: Arc::clone(&self.transport),
             cluster: Arc::clone(&self.cluster),
-            reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
-            earlier_failures: progress.failures(job.verb).to_vec(),
+            reporter: StepReporter::new(self.sender.clone(), run.id(), ready.step),
+            earlier_failures: progress.failures(ready.verb).to_vec(),
             waiting_for: progress.waiting_for.clone(),
             journal_full: retention::journal_error(&state.snapshot, run, self.journal_limit),
-            queued_for: run.queue_time(job.step, state.epoch, now),
-            job,
+            queued_for: run.queue_time(ready.step, state.epoch, now),
+            ready,
             check,
             script: action_script,
             secret_script: secret_script
@@ -481,7 +484,7 @@ impl Engine {
                 .switches_power()
                 .then(|| StepBmc::new(&self.bmcs, state, &step.target, now)),
             power_cut,
-            quorum_check: quorum_check(state, run, &step, job, &target),
+            quorum_check: quorum_check(state, run, &step, ready, &target),
             env,
             target,
             control_plane,
@@ -539,11 +542,11 @@ fn quorum_check(
     state: &CaptainState,
     run: &Run,
     step: &Step,
-    job: ReadyStep,
+    ready: ReadyStep,
     target: &Server,
 ) -> Option<QuorumCheck> {
     // After its power cut, the member is down already.
-    let is_after_power_cut = step.policy.power_off_s.is_some() && job.attempt != 1;
+    let is_after_power_cut = step.policy.power_off_s.is_some() && ready.attempt != 1;
     if !step.policy.requires_quorum || is_after_power_cut {
         return None;
     }

@@ -37,19 +37,19 @@ impl Run {
 
         let mut jobs = Vec::new();
         let mut targets = BTreeSet::new();
-        for (step, job) in self.runnable() {
+        for (step, ready) in self.runnable() {
             // After the maintenance window, no further node is taken out of service.
             let takes_out = matches!(step.effect(), NodeEffect::Cordons | NodeEffect::Evicts);
-            if takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now) {
+            if takes_out && ready.verb == ScriptVerb::Apply && self.is_past_window(now) {
                 continue;
             }
-            if self.waits_for_server(step) || !self.is_due(job.step, now) {
+            if self.waits_for_server(step) || !self.is_due(ready.step, now) {
                 continue;
             }
 
-            // This comes last, so that a job that cannot start does not occupy its server.
+            // This comes last, so that a step that cannot start does not occupy its server.
             if targets.insert(&step.target) {
-                jobs.push(job);
+                jobs.push(ready);
             }
         }
         jobs
@@ -78,7 +78,7 @@ impl Run {
 
         self.runnable()
             .filter(|(step, _)| !self.waits_for_server(step))
-            .filter_map(|(_, job)| self.progress_of(job.step)?.retry_at())
+            .filter_map(|(_, ready)| self.progress_of(ready.step)?.retry_at())
             .min()
     }
 
@@ -212,12 +212,12 @@ impl Run {
                 1
             };
 
-            let job = ReadyStep {
+            let ready = ReadyStep {
                 step: step.id,
                 verb,
                 attempt,
             };
-            Some((step, job))
+            Some((step, ready))
         })
     }
 

@@ -179,7 +179,7 @@ impl StepTask {
 
             let variables = &self.script.env;
             let change = async {
-                match self.job.verb {
+                match self.ready.verb {
                     ScriptVerb::Undo => {
                         pooldeck_cluster::undo(kind, &*session, variables, reports).await
                     }

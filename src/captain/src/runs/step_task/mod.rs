@@ -102,7 +102,7 @@ pub struct StepTask {
     pub transport: Arc<dyn Transport>,
     pub cluster: Arc<dyn ClusterApi>,
     pub reporter: StepReporter,
-    pub job: ReadyStep,
+    pub ready: ReadyStep,
     pub step: Step,
     pub check: Script,
     /// The apply or undo script.
@@ -190,7 +190,7 @@ impl StepTask {
     }
 
     async fn attempt(&mut self) {
-        let done = match self.job.verb {
+        let done = match self.ready.verb {
             ScriptVerb::Undo => self.undo().await,
             _ => match secrets::attach(&mut self.check).and(secrets::attach(&mut self.script)) {
                 // A resumed unit already has its passwords, and must be followed to its end.
@@ -252,9 +252,9 @@ impl StepTask {
 
             let started = EventKind::Started {
                 step,
-                attempt: self.job.attempt,
+                attempt: self.ready.attempt,
                 // The first check of the first attempt decides whether a rollback undoes the step.
-                changes: self.job.attempt == 1 && changes,
+                changes: self.ready.attempt == 1 && changes,
                 executor: self.control_plane_name(),
             };
             if !changes {
@@ -388,7 +388,7 @@ impl StepTask {
         if !self.resumed {
             let started = EventKind::UndoStarted {
                 step,
-                attempt: self.job.attempt,
+                attempt: self.ready.attempt,
                 executor: self.control_plane_name(),
             };
             self.reporter.record(vec![started]).await?;
@@ -517,12 +517,12 @@ impl StepTask {
 
     /// Returns the name of this attempt's unit. It has no epoch, so a new captain finds the unit.
     fn unit(&self) -> UnitName {
-        let verb = self.job.verb.as_str();
+        let verb = self.ready.verb.as_str();
         unit_name(
             &self.env.fleet,
             self.env.run.0,
             self.step.id.0,
-            self.job.attempt,
+            self.ready.attempt,
             verb,
         )
     }
@@ -765,7 +765,7 @@ impl StepTask {
     }
 
     fn is_reverting(&self) -> bool {
-        self.job.verb == ScriptVerb::Undo || self.reverting
+        self.ready.verb == ScriptVerb::Undo || self.reverting
     }
 
     /// Whether a machine ID mismatch fails the step immediately. When a server being removed has
@@ -874,7 +874,7 @@ impl StepTask {
 
         // A reboot ends its first attempt. The second waits for the node, and so can start at once.
         let was_ended_by_reboot = self.step.effect() == NodeEffect::Reboots
-            && self.job.attempt == 1
+            && self.ready.attempt == 1
             && self.was_disconnected();
         let mut delay = if was_ended_by_reboot {
             Duration::ZERO
@@ -1089,10 +1089,10 @@ impl StepTask {
         let step = self.step.id;
         let started = EventKind::UndoStarted {
             step,
-            attempt: self.job.attempt,
+            attempt: self.ready.attempt,
             executor: self.control_plane_name(),
         };
-        let events = match self.job.verb {
+        let events = match self.ready.verb {
             ScriptVerb::Undo if self.resumed => vec![EventKind::UndoFailed { step, reason }],
             ScriptVerb::Undo => vec![started, EventKind::UndoFailed { step, reason }],
             _ => vec![EventKind::Failed { step, reason }],

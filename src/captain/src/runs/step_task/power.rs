@@ -80,7 +80,7 @@ impl StepTask {
 
             let started = EventKind::Started {
                 step: self.step.id,
-                attempt: self.job.attempt,
+                attempt: self.ready.attempt,
                 changes: true,
                 executor: None,
             };
@@ -210,7 +210,7 @@ impl StepTask {
             };
 
             // Report a server that needs a manual start without waiting for the attempt to end.
-            let needs_operator = self.job.attempt == 1 && matches!(bmc_result, Some(Err(_)));
+            let needs_operator = self.ready.attempt == 1 && matches!(bmc_result, Some(Err(_)));
             if needs_operator || end <= Instant::now() {
                 let reason = Diagnostic::new(ErrorKind::InProgress, waiting);
                 return Ok(self.retry_or_fail(reason.with_hint(self.step.action.spec().hint)));
@@ -222,7 +222,7 @@ impl StepTask {
     /// Turns the server on through its BMC.
     async fn switch_on(&self, bmc: &StepBmc) -> Result<(), Diagnostic> {
         // BMCs lock an account after repeated login failures.
-        if self.job.attempt > 1
+        if self.ready.attempt > 1
             && let Some(error) = &bmc.login_failure
         {
             return Err(error.clone());
