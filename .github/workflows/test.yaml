@@ -18,3 +18,4 @@ jobs:
       - run: cargo clippy --locked --all-targets --all-features -- -D warnings
       - run: tests/scripts/real/check
       - run: cargo test --locked
+        env: {POOLDECK_EXHAUSTIVE: 1}

@@ -52,6 +52,9 @@ fn cli_has_only_registered_and_exempt_commands() {
             others.insert(path);
             continue;
         };
+        // The API requires an admin for these before it resolves them.
+        assert_eq!(spec.needs.manages_vms(), path.starts_with("vm "), "{path}");
+
         let shared: Vec<_> = spec.flags.iter().map(|flag| format!("{flag:?}")).collect();
         let is_shared = |id: &str| {
             let variant = id.replace('-', "");

@@ -1,4 +1,6 @@
 //! Tests of previews, from Kubernetes objects and inventories to the text that an operator reads.
+//!
+//! Those that need only the planner are in `src/planner/tests/plan`.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 

@@ -23,7 +23,7 @@ type Task = (&'static str, &'static str, &'static str);
 #[rustfmt::skip]
 const CHECKS: &[Task] = &[
     ("test", "The everyday tests, as `cargo test`", r#"cargo test --locked "$@""#),
-    ("exhaustive", "The same with every case of each search, and the slow simulations", r#"POOLDECK_EXHAUSTIVE=1 cargo test --locked "$@" -- --include-ignored --skip captures::"#),
+    ("exhaustive", "The same with the searches and the slow simulations of CI", r#"POOLDECK_EXHAUSTIVE=1 cargo test --locked "$@" -- --include-ignored --skip captures::"#),
     ("system", "The tests with a real sshd, tmux and etcd; needs root", r#"cargo test --locked --test system --features etcd "$@""#),
     ("ci", "Everything that CI runs; needs root", ".ci/run"),
     ("release", "The release set, or the given suites; records the results", r#"tests/long/release "$@""#),
@@ -35,7 +35,7 @@ const GENERATORS: &[Task] = &[
     ("reference", "The CLI reference and the schema of the pools file", "UPDATE_DOCS=1 cargo test --locked --test cli --test declarative reference"),
     ("samples", "The `console` blocks of all documents, or of the given ones", r#"cargo build --locked && tests/xtask/samples "$binary" "$@""#),
     ("screenshots", "The README's images, or every screen in the given directory", r#"cargo build --locked && tests/xtask/screenshots "$binary" "$@""#),
-    ("tutorial", "The tutorial's output, from the lab", r#"cargo build --locked && .ci/lab && POOLDECK=$binary UPDATE_DOCS=1 tests/lab/run tutorial"#),
+    ("tutorial", "The tutorial's output, from the lab", "cargo build --locked && .ci/lab && POOLDECK=$binary UPDATE_DOCS=1 tests/lab/run tutorial"),
     ("store-fixture", "A store of the current format, for the upgrade tests", r#"cargo build --locked && tests/cli/stores/record "$binary""#),
     ("packages", "The deb and rpm packages and the archive", r#"assets/packaging/build "$@""#),
 ];
@@ -103,7 +103,9 @@ fn run(name: &str, arguments: &[String]) -> io::Error {
 /// Returns a command that runs `script` in the repository's root, with `$binary` set to the debug build.
 fn shell(script: &str) -> Command {
     let script = format!("binary=${{CARGO_TARGET_DIR:-target}}/debug/pooldeck\n{script}");
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    // Not `env!`, because clones that share a target directory also share this binary.
+    let manifest = env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "tests/xtask".into());
+    let root = Path::new(&manifest).join("../..");
 
     let mut command = Command::new("bash");
     command.args(["-c", &script, "xtask"]).current_dir(root);

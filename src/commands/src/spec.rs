@@ -61,9 +61,9 @@ pub enum Needs {
     Records,
     /// The current observations of a captain.
     Observations,
-    /// Those, and the permission to manage VMs.
+    /// Observations, and the permission to manage VMs.
     VmAccess,
-    /// Those, and a current list of Proxmox's hosts and templates.
+    /// Observations, that permission, and a current list of Proxmox's hosts and templates.
     VmCatalog,
 }
 

@@ -42,7 +42,7 @@ class Packages(Scenario):
     def place_store(self, name: str, version: int):
         """Copies the oldest recorded store to the service's directory, with `version` as its format."""
         file = self.lab.work / name
-        file.write_bytes(gzip.decompress((LAB_SOURCE.parent / "stores/format-19.db.gz").read_bytes()))
+        file.write_bytes(gzip.decompress((LAB_SOURCE.parent / "cli/stores/format-19.db.gz").read_bytes()))
         with contextlib.closing(sqlite3.connect(file)) as store:
             store.execute(f"PRAGMA user_version = {version}")
             store.execute("PRAGMA journal_mode = wal")

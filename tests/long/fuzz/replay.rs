@@ -1,8 +1,6 @@
 //! Replays the fuzz corpus through every target, as a regression test that does not need
 //! cargo-fuzz.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeSet, fs, path::Path};
 
 #[path = "targets.rs"]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pooldeck_fixtures::sampling::sample;
+use pooldeck_fixtures::sampling::is_exhaustive;
 use pooldeck_model::{RunId, ServerName};
 use pooldeck_planner::ops::{Request, Resize};
 use pooldeck_state::{run::Outcome, store::command::CommandKind};
@@ -110,7 +110,8 @@ async fn budget_of_one_pod_does_not_block_a_removal() {
 #[tokio::test(start_paused = true)]
 async fn no_interruption_leaves_an_extra_pod_or_an_outage() {
     // The new pod is Ready after 0.9 seconds, and the old one is gone after less than five.
-    for millis in sample(1, (0..5000).step_by(450)) {
+    let delays = if is_exhaustive() { 0..5000 } else { 450..451 };
+    for millis in delays.step_by(450) {
         for (crashes, cancels) in [(false, true), (true, false), (true, true)] {
             let (site, workers) = site_with_replicas(1);
             let captain = site.captain();

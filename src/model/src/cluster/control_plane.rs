@@ -63,7 +63,7 @@ pub struct ControlPlaneStatus {
     pub etcd: Option<Result<EtcdStatus, String>>,
     /// The result of `/readyz` on each control plane.
     pub api_servers: BTreeMap<ServerName, Result<(), String>>,
-    /// Those that have answered it, but with a failed check.
+    /// The API servers that answered `/readyz` with a failed check.
     #[serde(default)]
     pub unready_api_servers: BTreeSet<ServerName>,
     /// Why the virtual IP or external load balancer does not lead to an API server.

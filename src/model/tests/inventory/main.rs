@@ -146,7 +146,7 @@ fn missing_inventory_has_a_hint() {
 
 #[test]
 fn example_inventory_loads() {
-    let loaded = inventory::read(Path::new("inventory")).unwrap();
+    let loaded = inventory::read(Path::new("../../inventory")).unwrap();
     assert!(loaded.servers.len() >= 6, "{}", loaded.servers.len());
     assert!(loaded.servers.values().any(|server| server.enabled));
     assert!(loaded.servers.values().any(|server| !server.enabled));

@@ -7,7 +7,7 @@
 //! verified first, and returns the dependencies for whatever follows.
 //!
 //! To add an operation, write a module whose argument struct implements `Operation`, list it in
-//! `operations!` below, and add it to `commands/registry.rs`.
+//! `operations!` below, and add it to `src/commands/src/registry.rs`.
 
 pub mod addon;
 pub mod adopt;

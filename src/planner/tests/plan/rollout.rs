@@ -429,7 +429,7 @@ fn reconfiguration_of_the_etcd_image_is_checked_like_an_upgrade() {
         let mut fixture = web_with_etcd("3.6.8");
         let overrides = json!({"etcd": {"local": {"imageTag": tag}}});
         configure(&mut fixture, &json!({"cluster_configuration": overrides}));
-        fixture.plan(&reconfigure().into())
+        fixture.plan(&reconfigure())
     };
 
     let cautions = plan_with_tag("3.7.0-0")

@@ -1,6 +1,6 @@
 //! What the dashboard shows at every terminal width.
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::collections::BTreeSet;
 
 use pooldeck_fixtures::{fleet, sampling::sample};
 use pooldeck_model::usage::{Ratio, Utilization};
@@ -10,7 +10,10 @@ use ratatui::{layout::Position, style::Modifier};
 
 use super::driver::Driver;
 
-pub const WIDTHS: RangeInclusive<u16> = 80..=240;
+/// Returns terminal widths up to 240, starting with the narrowest, which is the likeliest to truncate.
+pub fn widths() -> impl Iterator<Item = u16> {
+    [80].into_iter().chain(sample(12, 81..=240))
+}
 
 /// Returns a fleet of `count` pools with long names, GPUs and four-digit amounts, and the cores and
 /// GiB that each must show. The first pool reports no usage.
@@ -69,7 +72,7 @@ fn overview_shows_cores_and_gib_at_every_width() {
 
     for (status, amounts) in [(fleet::world(), small), large_pools(12)] {
         let mut ui = Driver::on(status, "");
-        for width in sample(12, WIDTHS) {
+        for width in widths() {
             assert_amounts(&ui.text_at(width, 24), &amounts);
         }
     }
@@ -116,7 +119,7 @@ fn widening_removes_nothing_from_a_table() {
         (Driver::on(long_history(), "5"), "EVENT"),
     ] {
         let mut before = BTreeSet::new();
-        for width in sample(12, WIDTHS) {
+        for width in widths() {
             let screen = ui.text_at(width, 24);
             let words = table_words(&screen, heading);
             assert!(words.contains(heading), "{screen}");

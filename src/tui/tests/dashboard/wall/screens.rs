@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use pooldeck_fixtures::{fleet, fleet::ago, sampling::sample};
+use pooldeck_fixtures::{fleet, fleet::ago};
 use pooldeck_model::{BackupStatus, usage::Ratio};
 use pooldeck_status::{AlertKind, Health};
 use pooldeck_tui::wall::{WallEffect, WallMsg, WallView, update, view::WallPool};
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use ratatui::style::{Color, Modifier};
 
 use super::{advance, model_with, render, text, view, view_of};
-use crate::widths::{WIDTHS, assert_amounts, large_pools};
+use crate::widths::{assert_amounts, large_pools, widths};
 
 fn with_pools(count: usize) -> WallView {
     let view = view();
@@ -72,7 +72,7 @@ fn tiles_show_cores_and_gib_at_every_width() {
         let mut model = model_with(view);
         model.console = console;
 
-        for width in sample(12, WIDTHS) {
+        for width in widths() {
             // A console has no arrow.
             let screen = text(&model, width, height).replace('>', "→");
             assert_amounts(&screen, &amounts);
