@@ -29,13 +29,13 @@ pub struct ReadyStep {
 }
 
 impl Run {
-    /// Returns the jobs that can start at `now`, at most one per target.
+    /// Returns the steps that can start at `now`, at most one per target.
     pub fn ready(&self, now: Timestamp) -> Vec<ReadyStep> {
         if self.outcome.is_some() || self.paused.is_some() {
             return Vec::new();
         }
 
-        let mut jobs = Vec::new();
+        let mut steps = Vec::new();
         let mut targets = BTreeSet::new();
         for (step, ready) in self.runnable() {
             // After the maintenance window, no further node is taken out of service.
@@ -49,10 +49,10 @@ impl Run {
 
             // This comes last, so that a step that cannot start does not occupy its server.
             if targets.insert(&step.target) {
-                jobs.push(ready);
+                steps.push(ready);
             }
         }
-        jobs
+        steps
     }
 
     /// Returns whether the step cannot start until its server's wait ends.
