@@ -2,14 +2,11 @@
 //!
 //! It has no dependencies, so that it compiles in a moment. `tests/long/run` defines the long suites.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a command-line tool"
-)]
+#![expect(clippy::print_stderr, reason = "a command-line tool")]
 
 use std::{
-    env, io,
+    env,
+    io::{self, Write},
     os::unix::process::CommandExt,
     path::Path,
     process::{Command, ExitCode},
@@ -63,27 +60,32 @@ fn main() -> ExitCode {
 
     match result {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: failed to start bash: {error}");
+            eprintln!("error: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
 fn list() -> io::Result<()> {
-    println!("Usage: cargo xtask TASK [ARGUMENT...]\n       cargo xtask SUITE[=VALUE]...");
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "Usage: cargo xtask TASK [ARGUMENT...]\n       cargo xtask SUITE[=VALUE]..."
+    )?;
     for (heading, tasks) in GROUPS {
-        println!("\n{heading}:");
+        writeln!(out, "\n{heading}:")?;
         for (name, description, _) in tasks {
-            println!("  {name:24} {description}");
+            writeln!(out, "  {name:24} {description}")?;
         }
     }
 
-    println!("\nLong suites and benchmarks:");
+    writeln!(out, "\nLong suites and benchmarks:")?;
     let suites = shell(&format!("{LONG_SUITES} --list")).output()?;
     for line in String::from_utf8_lossy(&suites.stdout).lines() {
         let (name, description) = line.split_once('\t').unwrap_or((line, ""));
-        println!("  {name:24} {description}");
+        writeln!(out, "  {name:24} {description}")?;
     }
     Ok(())
 }

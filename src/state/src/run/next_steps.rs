@@ -185,7 +185,7 @@ impl Run {
         Some(error)
     }
 
-    /// Returns the jobs whose dependencies are met, ignoring retry delays, pauses and waits.
+    /// Returns the steps whose dependencies are met, ignoring retry delays, pauses and waits.
     pub(super) fn runnable(&self) -> impl Iterator<Item = (&Step, ReadyStep)> {
         // Computed once, since a large pool has thousands of steps.
         let busy = self.busy_targets();
