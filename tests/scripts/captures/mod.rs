@@ -1,7 +1,17 @@
 //! Replays recordings of real hardware through the probe and its parsers.
 //!
-//! Run it with `cargo xtask captures=DIRECTORY`. "Recorded hardware" in `docs/testing.md` describes the
-//! directory. Each module replays one kind of recording, and is its own test.
+//! Run it with `cargo xtask captures=DIRECTORY`.
+//!
+//! `DIRECTORY/SOURCES.md` has a table row `| FOLDER/FILE | ORIGIN | EXPECTED |` for each file. Every folder is optional.
+//!
+//! | Folder | Each file holds | Expected values |
+//! |---|---|---|
+//! | `smart` | The output of `smartctl --json` | `none`, `warning`, `error`, `warning or error`, `no error`, `warning (wear)`, `health shown as unknown` |
+//! | `smart-text` | The output of `smartctl -x` or `-a`, which the suite converts to JSON | The same |
+//! | `network` | Lines of `ip addr`, `ip route` or `ss -ltunp`, by the file name's start: `addr`, `route` or `ss` | `usable as the node address: A, B`; `every prefix is read`; `no listeners`, or `in use` followed by the processes that must not count, in backticks |
+//! | `sysfs` | Lines of `PATH:CONTENT` or `PATH -> LINK` | `16 CPUs, 2 sockets, 33624072192 bytes, 0 GPUs`, or some of these |
+//! | `mdraid` | The same | `none`, `warning`, `error`, `warning or error`, `no error` |
+//! | `redfish` | A JSON object from URL paths to responses | Clauses joined by `; `: `verified`, `cycle works`, `the BMC reports critical storage`, `no identity: cycle refused`, `host Node0 with the path of Node1: cycle refused` |
 
 mod network;
 mod redfish;
