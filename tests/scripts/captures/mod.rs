@@ -1,6 +1,6 @@
 //! Replays recordings of real hardware through the probe and its parsers.
 //!
-//! Run it with `cargo xtask captures=DIRECTORY`.
+//! Run it with `cargo xtask captures=DIRECTORY`. Each module replays one kind of recording.
 //!
 //! `DIRECTORY/SOURCES.md` has a table row `| FOLDER/FILE | ORIGIN | EXPECTED |` for each file. Every folder is optional.
 //!
