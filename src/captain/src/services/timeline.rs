@@ -326,7 +326,11 @@ impl<'a> Log<'a> {
                     count: previous.count.saturating_add(1),
                     ..previous.clone()
                 };
-                escalate(&mut merged, &incident);
+                // A recurrence can have another cause, which the captain logs from this record.
+                if incident.severity >= merged.severity {
+                    merged.severity = incident.severity;
+                    merged.message = incident.message;
+                }
                 self.changes.insert(name.clone(), Some(merged));
                 return;
             }
@@ -483,4 +487,25 @@ fn pool_of(snapshot: &Snapshot, target: &AlertTarget) -> Option<PoolName> {
         },
     };
     pool.cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recurrence_has_its_own_message() {
+        let now = Timestamp::UNIX_EPOCH;
+        let first = Incident::monitoring_gap(now, now);
+        let stored = BTreeMap::from([("first".to_owned(), first.clone())]);
+
+        let mut log = Log::new(&stored, now);
+        log.start(Incident {
+            message: "another cause".to_owned(),
+            ..first
+        });
+
+        let merged = log.changes["first"].as_ref().unwrap();
+        assert_eq!((merged.count, &*merged.message), (2, "another cause"));
+    }
 }

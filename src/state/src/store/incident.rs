@@ -41,7 +41,7 @@ pub struct Incident {
     pub pool: Option<PoolName>,
     /// The highest severity reached.
     pub severity: Severity,
-    /// One line that describes the condition when it reached `severity`.
+    /// One line that describes the latest occurrence that reached `severity`.
     pub message: String,
     pub started_at: Timestamp,
     /// When the last occurrence ended; `None` while it is ongoing.
