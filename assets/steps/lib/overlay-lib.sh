@@ -11,10 +11,11 @@ silent_hosts() {
     printf '%s\n' "$@" | grep -vxF "${answered:-none}"
 }
 # silent_nodes ADDRESSES: prints those that do not answer through the overlay. A closed port is tried first, because the
-# kubelet logs each connection without a TLS handshake.
+# kubelet logs each connection without a TLS handshake. SSH comes last, for a firewall that passes pod traffic but drops
+# the others.
 silent_nodes() {
     peers=$1
     # shellcheck disable=SC2086 # one word per address
-    for port in 9 10250; do [ -z "$peers" ] || peers=$(silent_hosts $port $peers); done
+    for port in 9 10250 22; do [ -z "$peers" ] || peers=$(silent_hosts $port $peers); done
     say "$peers" | head -n 200
 }

@@ -43,12 +43,17 @@ unit_state() {
     case $(timeout 3 systemctl show "$1" -p LoadState -p ActiveState -p SubState) in
         *LoadState=masked*) say masked ;;
         *SubState=auto-restart* | *ActiveState=failed*)
-            say "exited:$(timeout 3 systemctl show "$1" -p ExecMainStatus --value)"
+            # systemd gives the number of a signal as the status. A container's status is 128 more.
+            case $(timeout 3 systemctl show "$1" -p ExecMainCode --value):$(main_status "$1") in
+                2:9) say exited:137 ;;
+                *) say "exited:$(main_status "$1")" ;;
+            esac
             ;;
         *ActiveState=inactive*) say stopped ;;
         *ActiveState=*) say running ;;
     esac
 }
+main_status() { timeout 3 systemctl show "$1" -p ExecMainStatus --value; }
 # unit NAME ERRORS_FUNCTION PROBE...: reports a service, and then its latest errors.
 unit() {
     name=$1 errors=$2

@@ -37,6 +37,9 @@ const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// How long a remedy that did not help is not recommended again.
 const FAILED_REMEDY_MEMORY: SignedDuration = SignedDuration::from_hours(1);
 
+/// How long after a failed repair its fault can still reappear under another name.
+const NEW_FAULT_AFTER: SignedDuration = SignedDuration::from_mins(5);
+
 /// Returns whether a measurement taken at `observed` may still be shown as a number.
 pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
     now.duration_since(observed) < MAX_AGE
@@ -660,7 +663,11 @@ fn without_failed_remedy(
             .since
             .is_some_and(|since| since < last.record.accepted)
         && age > SETTLE_TIME;
-    let had_no_effect = last.has_failed() || (last.is_complete() && has_outlasted);
+    // A fault that began well after a failed repair is another one.
+    let is_new = fault
+        .since
+        .is_some_and(|since| since.duration_since(last.last_event_at) > NEW_FAULT_AFTER);
+    let had_no_effect = (last.has_failed() && !is_new) || (last.is_complete() && has_outlasted);
     if !had_no_effect {
         return fault;
     }

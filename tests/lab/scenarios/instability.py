@@ -99,7 +99,7 @@ class Instability(HealthScenario):
         self.go("pool", "set-sources", "web")
         self.assert_lasts(alert["id"], 15)
 
-        self.lab.sh(WORKER, "iptables -A site -p udp --dport 8472 -j ACCEPT; iptables -A site -s 10.244.0.0/16 -j ACCEPT")
+        self.lab.sh(WORKER, "iptables -A site -p udp --dport 8472 -j ACCEPT")
         self.assertIn("allow TCP port 10250 from", self.await_cause(f"{WORKER}/kubelet-port", "its firewall")["hint"])
 
         self.lab.sh(WORKER, "iptables -P INPUT ACCEPT")
@@ -114,8 +114,8 @@ class Instability(HealthScenario):
         alert = self.await_cause("web/unstable-control-plane", "etcd has stalled")
         self.assert_lasts(alert["id"], 45)
         self.assertNotEqual(self.state(), "ready")
-        self.await_cause(alert["id"], "last on s01: `")
-        self.await_cause("web/restarts", "last on s02: `Error: no licence`")
+        self.await_cause(alert["id"], "last on s01, where its last error was `")
+        self.await_cause("web/restarts", "last on s02, where its last error was `Error: no licence`")
 
         self.lab.sh("s01", "systemctl stop stalls; pkill -CONT -x etcd")
         eventually("the pod is deleted", lambda: self.k("-n", "kube-system", "delete", "pod", "agent", "--now"))

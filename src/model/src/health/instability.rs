@@ -25,7 +25,7 @@ impl<'a> PoolHealth<'a> {
     /// Returns the restarts that a fault reports, and whose last errors it therefore needs.
     pub fn reported_restarts(&self) -> Vec<&'a Symptom> {
         let mut symptoms = self.control_plane_symptoms();
-        symptoms.extend(self.restarting_components().next());
+        symptoms.extend(self.restarting_components().take(MAX_NAMED));
         symptoms.retain(|symptom| symptom.restart.is_some());
         symptoms
     }
@@ -76,10 +76,12 @@ impl<'a> PoolHealth<'a> {
 
     /// Reports the system containers and services outside the control plane that keep restarting.
     pub(super) fn restarts(&self) -> Option<Diagnosis> {
-        let mut symptoms = self.restarting_components();
-        let first = symptoms.next()?;
+        let symptoms: Vec<_> = self.restarting_components().collect();
+        let first = *symptoms.first()?;
 
-        let cause = self.describe(first) + &and_more(symptoms.count());
+        let named = symptoms.iter().take(MAX_NAMED);
+        let descriptions: Vec<_> = named.map(|symptom| self.describe(symptom)).collect();
+        let cause = descriptions.join("; ") + &and_more(symptoms.len() - descriptions.len());
         let calm = first.episodes.required_calm();
         let hint = format!("{}; {}", self.advise(first), clears_after(calm));
         Some(Diagnosis::manual(FaultKind::Restarts, cause, hint))
@@ -110,7 +112,7 @@ impl<'a> PoolHealth<'a> {
         }
     }
 
-    /// Returns why a component last exited, as the end of a sentence.
+    /// Returns what may explain a component's last exit, as the end of a sentence.
     fn last_error(&self, symptom: &Symptom, component: &str) -> Option<String> {
         if symptom.restart.as_ref()?.is_out_of_memory {
             return Some(", for lack of memory".to_owned());
@@ -118,7 +120,7 @@ impl<'a> PoolHealth<'a> {
 
         let errors = &self.evidence(&symptom.server)?.errors;
         let (_, error) = errors.iter().find(|(name, _)| name == component)?;
-        Some(format!(": `{error}`"))
+        Some(format!(", where its last error was `{error}`"))
     }
 
     fn advise(&self, symptom: &Symptom) -> String {

@@ -365,6 +365,8 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.component)?;
         match self.state {
+            // A killed process logs nothing about that, so its last error would mislead.
+            FailureState::Exited(137) => return f.write_str("is killed by SIGKILL"),
             FailureState::Exited(status) => write!(f, "exits with status {status}")?,
             FailureState::OutOfMemory => return f.write_str("is killed for lack of memory"),
             FailureState::NotRunning => f.write_str("is not running")?,
@@ -453,6 +455,15 @@ mod tests {
         let output = "unit kubelet exited:1\nlog kubelet bad hunter2\u{1b}\nlog kubelet old\nend";
         let expected = "kubelet exits with status 1: `bad (redacted)`";
         assert_eq!(parse(output).unwrap().failures[0].to_string(), expected);
+    }
+
+    #[test]
+    fn killed_service_is_not_explained_by_its_log() {
+        let evidence = parse("unit kubelet exited:137\nlog kubelet unrelated\nend").unwrap();
+        assert_eq!(
+            evidence.failures[0].to_string(),
+            "kubelet is killed by SIGKILL"
+        );
     }
 
     #[test]

@@ -220,7 +220,7 @@ fn third_restart_is_reported_with_its_error_and_its_cause() {
     assert_eq!(
         pool.instability().unwrap(),
         "the control plane is unstable: etcd has stalled once for the API server on c1; \
-         kube-scheduler has restarted 3 times in 2 minutes, last on c1: `Leaderelection lost`"
+         kube-scheduler has restarted 3 times in 2 minutes, last on c1, where its last error was `Leaderelection lost`"
     );
 }
 
@@ -254,6 +254,21 @@ fn any_other_component_that_keeps_restarting_is_named() {
         "{hint}"
     );
     assert_eq!(pool.instability(), None);
+}
+
+#[test]
+fn second_restarting_component_is_named_too() {
+    let mut pool = Watched::new();
+    for _ in 0..3 {
+        pool.restart(20, "w2", "csi-node");
+        pool.restart(20, "c1", "kube-proxy");
+    }
+
+    let cause = pool.fault(FaultKind::Restarts).unwrap().cause;
+    assert!(
+        cause.contains("csi-node") && cause.contains("kube-proxy"),
+        "{cause}"
+    );
 }
 
 #[test]
