@@ -7,7 +7,7 @@ use pooldeck_external::{
     ssh::Transport,
 };
 use pooldeck_model::{
-    AutomationSettings, Cni, FlannelRelease, Pool, Repos, Size,
+    Cni, FlannelRelease, Pool, Repos, Size,
     pool::{labels::PoolScheduling, settings::PoolSettings},
 };
 use secrecy::SecretString;
