@@ -40,7 +40,7 @@ pub fn updated_history(snapshot: &Snapshot, name: &PoolName) -> HealthHistory {
 }
 
 /// Returns whether a step may have disturbed the server at any time of a past `period`. Unlike
-/// [`is_changing`], this includes failed steps, whose restarts are no fault of their own.
+/// [`is_changing`], this includes failed steps, because the restarts that they cause need no second alert.
 fn was_changing(
     snapshot: &Snapshot,
     name: &ServerName,

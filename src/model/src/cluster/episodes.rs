@@ -68,8 +68,10 @@ impl Episodes {
         self.checked_at
     }
 
-    /// Advances to `at`. The time since the last check is evidence of a recovery only if the symptom
-    /// `was_watched`, which means that its episodes in that time have been recorded.
+    /// Records a check for new episodes at the time `at`.
+    ///
+    /// The time since the previous check counts towards clearing the alert only if `was_watched`. Pass
+    /// `false` if an episode could have been missed, such as during a run or without metrics.
     pub fn check(&mut self, at: Timestamp, was_watched: bool) {
         let elapsed = at.duration_since(self.checked_at.max(self.last_end));
         if was_watched && elapsed.is_positive() {

@@ -1,4 +1,4 @@
-//! Which of CoreDNS's upstream resolvers have failed, according to its own metrics.
+//! Detects failed upstream resolvers from CoreDNS's metrics.
 //!
 //! The `forward` plugin starts to check an upstream after an error, and repeats that twice a second
 //! until it answers. The count of failed checks therefore rises for exactly as long as it is down.
@@ -40,7 +40,7 @@ pub struct ForwardingCounters {
 struct UpstreamCounters {
     has_answered: bool,
     failed_checks: u64,
-    /// The Corefile has its address. Otherwise it comes from the pod's `resolv.conf`.
+    /// Whether the Corefile lists this upstream. If not, CoreDNS read it from the pod's `resolv.conf`.
     is_in_corefile: bool,
 }
 

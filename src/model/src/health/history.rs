@@ -186,12 +186,14 @@ impl HealthHistory {
         }
     }
 
+    /// Compares the counters of an inspection with the previous ones, and records the symptoms they show.
     fn add_counters(
         &mut self,
         status: &ControlPlaneStatus,
         at: Timestamp,
         is_planned: IsPlanned<'_>,
     ) {
+        // Keep the earlier readings until they are old enough, so that one burst is one episode.
         let of_etcd = self.etcd_members.values().map(|reading| reading.at);
         let of_api_servers = self.api_servers.values().map(|reading| reading.at);
         let last_read = of_etcd.chain(of_api_servers).max();
@@ -254,6 +256,8 @@ impl HealthHistory {
         for (kind, name) in found {
             self.record(kind, name, at..=at, None);
         }
+
+        // Only a comparison of a symptom's own counters can show that it has stopped.
         for symptom in &mut self.symptoms {
             let was_watched = match symptom.kind {
                 SymptomKind::Restart(_) => continue,

@@ -158,10 +158,7 @@ impl<'a> PoolHealth<'a> {
 }
 
 fn clears_after(calm: SignedDuration) -> String {
-    format!(
-        "this clears after {} without another episode",
-        minutes(calm)
-    )
+    format!("this clears {} after the last episode", minutes(calm))
 }
 
 /// Formats a duration in whole minutes, rounded up.

@@ -91,7 +91,7 @@ pub enum FaultKind {
     #[serde(rename = "coredns")]
     #[strum(to_string = "coredns")]
     CoreDns,
-    /// CoreDNS runs, but its upstream resolver does not answer it.
+    /// CoreDNS is running, but cannot reach its upstream resolver.
     UpstreamDns,
     /// An admission webhook fails closed and does not answer.
     Webhook,

@@ -250,7 +250,7 @@ fn any_other_component_that_keeps_restarting_is_named() {
     let hint = pool.fault(FaultKind::Restarts).unwrap().hint().to_string();
     let logs = "`kubectl -n kube-system logs csi-node-w2 -c csi-node --previous`";
     assert!(
-        hint.contains(logs) && hint.contains("after 15 minutes"),
+        hint.contains(logs) && hint.contains("15 minutes after the last"),
         "{hint}"
     );
     assert_eq!(pool.instability(), None);
